@@ -1,7 +1,7 @@
 """Remembers which writes of a worker may be lost, so that no `wait_replicated` confirms them.
 
 Acks cannot reveal such a loss. They cover the writes that the present upstream has applied, and a dropped write is not
-among them. Neither is an increment that went to a former upstream. Rule: "count" (N5).
+among them. Neither is one that only a former upstream had. Rules: "safe" (N4) and "count" (N5).
 
 Decision: a loss fails one wait, as with `fsync`. Otherwise no wait of that process would ever succeed again. A lost
 increment also fails one wait of the thread or task that made it, since another request may have got the first report.

@@ -19,36 +19,37 @@ class Commits:
     def __init__(self) -> None:
         self.wanted = threading.Event()  # set by a waiting caller, so that the next save begins at once
         self._condition = threading.Condition(threading.Lock())
-        self._taken = self._saved = 0
+        #: The numbers of the last checkpoint that was taken, and of the last one that is on disk.
+        self.taken = self.saved = 0
         self._problem = ""
 
     def wait(self) -> None:
         """Return when all earlier changes of this thread are on disk. Raises `NotSaved` if they cannot be saved."""
         with self._condition:
-            number = self._taken + 1
+            number = self.taken + 1
             self.wanted.set()
-            self._condition.wait_for(lambda: self._saved >= number or self._problem, COMMIT_S)
-            if self._saved < number:
+            self._condition.wait_for(lambda: self.saved >= number or self._problem, COMMIT_S)
+            if self.saved < number:
                 problem = self._problem or f"the disk has not answered for {COMMIT_S:g} s"
                 raise NotSaved(f"the change was made in memory, but it is not on disk: {problem}")
 
     def ask(self) -> Callable[[], bool]:
         """Request a save without blocking. Returns a function that tells whether it has finished or has failed."""
         with self._condition:
-            number = self._taken + 1
+            number = self.taken + 1
             self.wanted.set()
-        return lambda: self._saved >= number or bool(self._problem)
+        return lambda: self.saved >= number or bool(self._problem)
 
     def take(self) -> int:
         """The number of the checkpoint that is taken now. Call it under the lock of the node."""
         with self._condition:
-            self._taken += 1
-            return self._taken
+            self.taken += 1
+            return self.taken
 
     def save(self, number: int) -> None:
         """Record that checkpoint `number` and all earlier ones are on disk, and wake their waiters."""
         with self._condition:
-            self._saved, self._problem = number, ""
+            self.saved, self._problem = number, ""
             self._condition.notify_all()
 
     def fail(self, problem: str) -> None:

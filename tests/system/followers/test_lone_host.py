@@ -1,0 +1,63 @@
+"""The only replica is killed during an import. A disk loses no write, and without one the wait reports the loss."""
+
+from __future__ import annotations
+
+import time
+
+import pytest
+
+from crdtcache.cache.state import write_window
+from crdtcache.followers.protocol import write_queue
+from crdtcache.testing import Simulation, sleep
+
+KEYS = [f"price:{number}" for number in range(1_000)]
+STEP = 8 * write_window.WRITE_COST
+
+
+@pytest.fixture(autouse=True)
+def small_limits(monkeypatch):
+    monkeypatch.setattr(write_queue, "_KEPT_BYTES", write_queue._KEPT_BYTES * STEP // write_window._STEP)
+    monkeypatch.setattr(write_window, "_STEP", STEP)
+
+
+def lone_host(**settings):
+    return Simulation(lambda cache: cache, 1, one_copy_per_host="process", maxsize=None, **settings)
+
+
+def write(cache, keys):
+    cache.set_many(dict.fromkeys(keys, "new" * 1_000))
+    time.sleep(0.01)  # the replica applies them, but saves only twice a second
+
+
+def is_confirmed(cache):
+    return cache.wait_replicated(to="region", timeout=20).ok
+
+
+def interrupted_import(sim):
+    sim.call(write, KEYS[:900])
+    sim.fault("kill", "node-1", 1, process="replica")
+    sim.call(write, KEYS[900:])
+    return sim.call(is_confirmed), sim.call(lambda cache: len(cache.get_many(KEYS)))
+
+
+def test_a_worker_keeps_its_writes_until_they_are_saved():
+    with lone_host(path="cache") as sim:
+        assert interrupted_import(sim) == (True, len(KEYS))
+
+
+def test_without_a_disk_one_wait_reports_the_loss():
+    with lone_host() as sim:
+        is_ok, count = interrupted_import(sim)
+        assert count < len(KEYS)
+        assert not is_ok
+        assert sim.call(is_confirmed)
+
+
+@pytest.mark.parametrize(("settings", "is_kept"), [({"path": "cache"}, True), ({}, False)])
+def test_an_old_write_counts_as_lost_only_without_a_disk(settings, is_kept):
+    with lone_host(**settings) as sim:
+        sim.call(write, KEYS[:1])
+        sleep(15)
+        sim.fault("kill", "node-1", 1, process="replica")
+        assert sim.call(is_confirmed) is is_kept
+        assert sim.call(lambda cache: cache.wait_ready(20) and cache.fetch(KEYS[0]) is not None) is is_kept

@@ -1,0 +1,93 @@
+"""Progress counts in bytes: a job behind a slow link loses nothing, and delays nobody. Hosts run in virtual time."""
+
+from __future__ import annotations
+
+import random
+import time
+
+import pytest
+
+from crdtcache import Node
+from crdtcache.testing import Simulation, sleep
+from crdtcache.testing.virtual.placement import Placement
+
+HOST, FAR = "eu-1", "us-1"
+BYTES_A_SECOND = 100_000
+
+
+@pytest.fixture(autouse=True)
+def followers_are_simulated(monkeypatch):
+    """A simulation makes a member of each node. Leave the arguments of the job as they are."""
+    placed = Placement._placed
+    monkeypatch.setattr(Placement, "_placed", lambda self, given: given if given["follow"] else placed(self, given))
+
+
+def hosts():
+    return Simulation(lambda cache: cache, 2, regions=("eu", "us"), one_copy_per_host="process")
+
+
+def slow_job(sim, work):
+    """Begin `work` with a follower of HOST, behind a slow link. The follower is closed afterwards, as at an exit."""
+    address = sim.call(lambda cache: cache.status()["address"], at=HOST)
+
+    def job(cache):
+        with Node([address], follow=True, region="eu", cluster=cache.cluster, insecure=True, control=False) as follower:
+            assert follower.wait_ready(20)
+            time.sleep(2)
+            return work(follower)
+
+    request = sim.request(job, at=FAR)
+    sleep(1)
+    sim.fault("throttle", FAR, 200, by=BYTES_A_SECOND)
+    return request
+
+
+def result_of(request):
+    for _ in range(60):
+        if request.ended is None:
+            sleep(1)
+    assert request.has_succeeded
+    return request.result
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize(("count", "size"), [(1, 1_500_000), (12, 200_000), (2, 700_000)])
+def test_the_close_waits_while_bytes_arrive(count, size):
+    values = {f"report:{number}": random.Random(number).randbytes(size) for number in range(count)}
+    with hosts() as sim:
+        result_of(slow_job(sim, lambda follower: follower.update(values)))
+        assert sim.call(lambda cache: {key: cache.fetch(key) for key in values}, at=HOST) == values
+
+
+def test_a_long_value_delays_no_confirmed_delete_and_no_lookup():
+    def work(follower):
+        assert follower["token"] == "valid"
+        follower["report"] = random.Random(0).randbytes(1_500_000)
+        began = time.monotonic()
+        follower.get("other")
+        lookup_s = time.monotonic() - began
+        time.sleep(5)
+        return lookup_s, follower.get("token")
+
+    def revoke(cache):
+        cache.delete("token")
+        return cache.wait_replicated(to="region", timeout=4).ok
+
+    with hosts() as sim:
+        sim.call(lambda cache: cache.set("token", "valid"), at=HOST)
+        request = slow_job(sim, work)
+        sleep(2)
+        assert sim.call(revoke, at=HOST)
+        lookup_s, token = result_of(request)
+        assert lookup_s < 2.5  # the report needs 15 s
+        assert token is None
+
+
+def test_a_job_ends_if_its_link_carries_nothing():
+    with hosts() as sim:
+        request = slow_job(sim, lambda follower: follower.set("report", bytes(600_000)))
+        sleep(2)
+        sim.fault("cut", FAR, 100)
+        began = sim.now
+        result_of(request)
+        assert sim.now - began < 30
