@@ -107,11 +107,11 @@ class FolderLock:
 
 
 def foreign_owner(folder: Path) -> str:
-    """The user who owns `folder`, or the first of its parents that can be seen. "" for this user and for root."""
+    """The user who owns `folder`, or the parent that hides it. "" if that is this user, or the folder is missing."""
     for each in (folder, *folder.absolute().parents):
         with suppress(OSError):
             user = each.stat().st_uid
-            if user == 0 or user == unix_user():
+            if user == unix_user() or (each != folder and os.access(each, os.X_OK)):
                 return ""
             with suppress(KeyError):
                 return each.owner()

@@ -160,3 +160,17 @@ def test_any_other_holder_is_a_condition_after_the_overlap_of_a_deploy(folder, m
         assert [each["kind"] for each in node.status()["condition_records"]] == ["disk-held"]
     with node:
         eventually(lambda: node.status()["conditions"] == [])
+
+
+def test_a_folder_of_another_user_names_that_user(folder, monkeypatch):
+    def refuse(_file):
+        raise PermissionError(13, "Permission denied")
+
+    monkeypatch.setattr("crdtcache.storage.saving.folder_lock.lock_for_file", refuse)
+    monkeypatch.setattr("crdtcache.storage.saving.folder_lock.unix_user", lambda: -1)
+    with node_at(folder) as job:
+        [condition] = job.status()["conditions"]
+        assert f"belongs to the user {folder.owner()} (a job of another user runs a second replica)" in condition
+        job.delete("admin:7")
+    monkeypatch.undo()
+    assert entries_in(folder) == {}
