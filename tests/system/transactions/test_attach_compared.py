@@ -277,9 +277,9 @@ class Request(Program):
 
     async def meddle(self, _row):
         """Let another session commit a change, unless this one has locked it out."""
-        impatience = "pragma busy_timeout = 0" if self.session.bind.name == "sqlite" else "set local lock_timeout = 30"
+        timeout = "pragma busy_timeout = 0" if self.session.bind.name == "sqlite" else "set local lock_timeout = 30"
         with suppress(sa.exc.DBAPIError):
-            await self.call(run_apart, [impatience, shop.MEDDLING[self.lock_form]])
+            await self.call(run_apart, [timeout, shop.MEDDLING[self.lock_form]])
 
 
 @contextmanager

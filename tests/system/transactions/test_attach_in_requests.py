@@ -115,7 +115,14 @@ def test_a_copy_from_get_is_read_at_once(engine, session, ada):
     assert (own.credits, [each.id for each in own.posts]) == (110, [1])
 
 
-def test_so_is_an_object_that_an_earlier_request_has_left_in_the_session(session, ada):
+def test_its_collection_gets_a_new_member_that_the_session_has_changed(engine, session, ada):
+    change(engine, "insert into post (id, author_id) values (3, 1)")
+    session.get(Post, 3, options=[orm.lazyload(Post.author)]).title = "new"
+    with posting():
+        assert [each.title for each in attach(session, ada).posts] == ["a", "b", "new"]
+
+
+def test_an_object_that_an_earlier_request_has_left_in_the_session_is_read_at_once(session, ada):
     own = attach(session, ada)
     with posting():
         assert attach(session, ada) is own
