@@ -40,7 +40,7 @@ class NeighbourSearch(PeerSource):
         @cache
         def credentials() -> Credentials:
             if keys is not None:
-                return from_keys(Keys(*keys[:2]))
+                return from_keys(Keys(*keys[:2]), listens=False)
             with unforked:
                 source = load_credentials()
             return source() if source is not None else NONE
