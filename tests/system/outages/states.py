@@ -59,16 +59,16 @@ class Host:
         sleep(1.5)
 
     def full_queue(self, lasts_s: float) -> None:
-        """Kill the replica, and write until even a delete is refused. That takes 20 seconds."""
+        """Kill the replica, and write until the smallest value is refused. That takes 20 seconds."""
         self.killed(20 + lasts_s)
         self.call(_fill_queue)
 
 
 def _fill_queue(cache: Any) -> None:
-    for write, size in ((cache.set, 200_000), (cache.set, 1), (lambda key, _: cache.delete(key + "x" * 900), 0)):
+    for size in (200_000, 1):
         with suppress(NoAnswer):
             for number in range(10_000):
-                write(f"filler:{size}:{number}", "x" * size)
+                cache.set(f"filler:{size}:{number}", "x" * size)
 
 
 @contextmanager

@@ -84,7 +84,8 @@ def test_all_calls_together_wait_no_longer_than_one(state):
     calls = tuple(call for call in TOGETHER if ROWS[str(call)] not in OWN_TIMEOUTS)
     found = cells(state, LONG_S, calls, in_turn=True)
     assert faults(state, TOGETHER, found) == ""
-    assert sum(cell.took_s for cell in found.values()) <= 20 + 2 * SLACK_S
+    paused_host_s = 1 if state == "loading" else 0  # the first log-out waits for it
+    assert sum(cell.took_s for cell in found.values()) <= 20 + paused_host_s + SLACK_S
 
 
 @pytest.mark.long
