@@ -67,8 +67,8 @@ class Host:
 def _fill_queue(cache: Any) -> None:
     for size in (200_000, 1):
         with suppress(NoAnswer):
-            for number in range(10_000):
-                cache.set(f"filler:{size}:{number}", "x" * size)
+            for _ in range(10_000):
+                cache.set("filler", "x" * size)  # one key, so that no other is evicted afterwards
 
 
 @contextmanager

@@ -87,10 +87,10 @@ def test_a_hidden_value_can_be_touched(world, process, write):
     assert world.get("c", "lock") == "secret"
 
 
-def test_a_bootstrap_that_does_not_end_hides_values_for_ten_seconds(world, process):
+def test_values_stay_hidden_however_long_the_bootstrap_takes(world, process):
     process.put("k", "v")
     replace_replica(world)
-    world.run(9_000)
+    world.run(12_000)
     assert process.get("k") is None
-    world.run(2_500)
+    bootstrap(world)
     assert process.get("k") == "v"

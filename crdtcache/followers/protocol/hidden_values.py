@@ -1,7 +1,7 @@
 """Keeps a worker from showing outdated values while the successor of its replica bootstraps.
 
 The successor has values from its disk and from the workers' queues before it has the deletes that followed them. The
-rule is "old values" (N13).
+rule is "hidden values" (N13).
 """
 
 from __future__ import annotations
@@ -12,17 +12,17 @@ from crdtcache.core.map.counter_value import number_of
 from crdtcache.core.map.internal_keys import is_tag
 
 
-class OldValues:
+class HiddenValues:
     """Hides the values from before the loss of a ready upstream, until the next upstream is authoritative."""
 
     def __init__(self) -> None:
-        self.are_hidden = False  # it is read without the lock
+        self.is_on = False  # it is read without the lock
         self._lost_stamp = 0  # only the values with later stamps were written after the loss
 
     def hide(self, last_stamp: int, reading: Reading) -> None:
         """Note the loss of an upstream. `last_stamp` is the latest one that this follower has made or seen."""
         self._lost_stamp = max(last_stamp, (reading.wall_ms << COUNTER_BITS) - 1)
-        self.are_hidden = True
+        self.is_on = True
 
     def shown(self, key: Key, entry: Entry) -> Entry:
         """`entry` while old values are hidden. Such a value becomes a ghost, as if it had been evicted.
