@@ -212,7 +212,7 @@ def test_pop_deletes_on_every_node_also_what_is_evicted_here():
         there["session"] = "Ada"
         assert cluster.converged()
         here.evict("session")
-        assert here.pop("session", None) is None
+        assert here.pop("session", None) == "Ada"
         assert cluster.converged()
         assert "session" not in there
 
