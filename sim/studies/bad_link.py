@@ -86,7 +86,7 @@ def play(regions: int) -> BadLink:
 def delays(runs: Mapping[str, BadLink]) -> Drawing:
     """How long the deletes take, in each of the named runs."""
     lines = [Curve(name, run.worst_ms) for name, run in runs.items()]
-    return curves("A lossy link costs little more than its detour", lines, x=_TIME, y="ms until a delete is in us")
+    return curves("A lossy link costs little more than its detour", lines, x=_TIME, y="ms until a delete is in America")
 
 
 def relayed(run: BadLink) -> Drawing:

@@ -75,8 +75,23 @@ def test_a_run_with_a_violation_claims_no_guarantee():
     assert "  held  " not in said
 
 
-def test_the_list_begins_with_five_and_has_each_scenario_once(capsys):
+def test_the_short_list_has_five_and_names_the_way_to_the_others(capsys):
     assert main(["list"]) == 0
+    listed = capsys.readouterr().out
+    assert len(re.findall(r"^\w", listed, re.MULTILINE)) == 5
+    assert "python -m sim list --all" in listed
+
+
+def test_a_long_run_shows_its_progress_without_a_terminal(capsys, monkeypatch):
+    monkeypatch.setattr("sim.__main__._Bar.LINE_S", 0.0)
+    assert main(["run", "calm-sea", "--nodes", "2"]) == 0
+    shares = [int(share) for share in re.findall(r"^sim: (\d+) % done$", capsys.readouterr().err, re.MULTILINE)]
+    assert shares == sorted(shares)
+    assert shares[0] < shares[-1] <= 100
+
+
+def test_the_list_begins_with_five_and_has_each_scenario_once(capsys):
+    assert main(["list", "--all"]) == 0
     groups = [re.findall(r"^[\w-]+", group, re.MULTILINE) for group in capsys.readouterr().out.split("\n\n")]
     assert len(groups[0]) == 5
     assert sorted(name for group in groups for name in group) == sorted(SCENARIOS)
