@@ -60,7 +60,7 @@ def faults(state: str, calls: tuple[Call, ...], found: dict[str, Cell]) -> str:
         row, usual = ROWS[name], healthy(calls)[name]
         allowed = {row.ending}
         if state == "full_queue" and (usual.after != usual.before or row.ending != table.MISSES):
-            allowed.add(table.RAISES)
+            allowed.add(table.DELETES if name == "Node.writes" else table.RAISES)  # its function has run by then
         # A successor that loads takes writes and the results of cached functions, and shows tags and counters.
         is_result = "cached" in name and cell.after == NEW
         may_work = state == "loading" and (works(cell, usual) or is_result)
