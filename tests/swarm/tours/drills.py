@@ -101,7 +101,7 @@ def writes_take_a_detour_around_a_bad_link(tour):
 def a_hanging_replica_logs_nobody_out(tour):
     token = tour.there.task(sessions.log_in("ada"))
     visit = (sessions.aget if tour.is_async else sessions.get)(token)
-    tour.fault("stall", tour.here.host, 27, process="replica")
+    tour.outage(27)
     sleep(3.5)
     with tour.takes(most=1.2):
         tour.here.task(node.set(tour.key, "queued"))

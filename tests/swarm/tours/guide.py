@@ -221,6 +221,11 @@ class Guide:
     def fault(self, kind: str, place: str, lasts: float, **options: Any) -> None:
         self._strike(Fault(0, kind, place, lasts, **options))
 
+    def outage(self, lasts: float) -> None:
+        """Stall the replica of `here`, and keep its workers from following a neighbour."""
+        self.fault("stall", self.here.host, lasts, process="replica")
+        self.fault("cut", self.here.host, lasts)
+
     def recover(self) -> None:
         """Wait until all faults and requests are over, each host is ready, and the hosts have had time to catch up."""
         while any(step.ended is None for step in self._simulation.steps):

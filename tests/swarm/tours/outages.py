@@ -17,7 +17,7 @@ def a_worker_without_its_replica_queues_changes_and_guesses_nothing(tour):
     tour.there.post(node.set("tagged", 1, tags=[tour.key]))
     tour.there.post(node.incr("sum", 2))
     tour.here.get(node.get("copied"))
-    tour.fault("stall", tour.here.host, 20, process="replica")
+    tour.outage(20)
     tour.there.task(node.set("copied", "new"))
     sleep(NOTICED_S)
     tour.expect(tour.here.task(node.get("copied")), None)
@@ -47,7 +47,7 @@ def an_adapter_waits_for_its_replica_until_its_outage_timeout(tour):
 
     tour.there.task(lambda service: django_cache.log_in(service, tour.key))
     kinds = reads_with(OUTAGE_TIMEOUT=60), reads_with(OUTAGE_TIMEOUT=6), reads_with(RAISE_ON_OUTAGE=True)
-    tour.fault("stall", tour.here.host, 27, process="replica")
+    tour.outage(27)
     sleep(NOTICED_S)
     waiting, hasty, strict = ([tour.meanwhile(tour.here.task, read) for read in reads] for reads in kinds)
     strict.append(tour.meanwhile(tour.here.task, lambda service: django_cache.visit(service, tour.key)))

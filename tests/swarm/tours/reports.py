@@ -52,7 +52,7 @@ def no_call_reports_a_success_without_its_replica(tour):
     carts = tour.namespace(ttl="1h")
     token = tour.there.task(sessions.log_in("ada"))
     tour.there.post(carts.set("ada", "old"))
-    tour.fault("stall", tour.here.host, 27, process="replica")
+    tour.outage(27)
     sleep(NOTICED_S)
     version = str(tour.there.task(node.set(tour.key, 1)))
     raising = [tour.sessions.save(token, {"cart": 1}), tour.sessions.log_in("bob"), tour.cached().cache_clear()]
