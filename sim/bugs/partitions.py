@@ -71,7 +71,7 @@ def g1_hearsay_counts_at_once() -> list[Patch]:
     def broken(*_: Any) -> list[int]:
         return []
 
-    return [Patch(Absences, "settled_frontiers", broken)]
+    return [Patch(Absences, "delayed_frontiers", broken)]
 
 
 @bug("waits")

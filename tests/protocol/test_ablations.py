@@ -150,27 +150,27 @@ def no_drift_guard(patch: Patch) -> None:
 
 
 def frontiers_of_the_last_message(patch: Patch) -> None:
-    settle = AntiEntropy.settle
+    end = AntiEntropy.end_if_answered
 
-    def settled(self: AntiEntropy, link: Link, reading: Any) -> None:
+    def ended(self: AntiEntropy, link: Link, reading: Any) -> None:
         if link.repair is not None and link.repair.frontiers is not None:
             link.repair.frontiers = [
                 (o, last, max(now, link.frontiers.get(o, 0))) for o, last, now in link.repair.frontiers
             ]
-        settle(self, link, reading)
+        end(self, link, reading)
 
-    patch.setattr(AntiEntropy, "settle", settled)
+    patch.setattr(AntiEntropy, "end_if_answered", ended)
 
 
 def partial_repairs_adopted(patch: Patch) -> None:
-    settle = AntiEntropy.settle
+    end = AntiEntropy.end_if_answered
 
-    def settled(self: AntiEntropy, link: Link, reading: Any) -> None:
+    def ended(self: AntiEntropy, link: Link, reading: Any) -> None:
         if link.repair is not None:
             link.repair.complete = True
-        settle(self, link, reading)
+        end(self, link, reading)
 
-    patch.setattr(AntiEntropy, "settle", settled)
+    patch.setattr(AntiEntropy, "end_if_answered", ended)
 
 
 def log_not_cut(patch: Patch) -> None:

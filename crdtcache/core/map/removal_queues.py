@@ -83,7 +83,7 @@ class ExpiredEntries:
             self.sessions.remove(earliest)
             self.valued.append(earliest)
 
-    def settle(self, key: Key) -> None:
+    def discard(self, key: Key) -> None:
         """The entry of `key` waits no longer: it has died, or has a new expiry."""
         self.overdue.pop(key, None)
         self.sessions.remove(key)

@@ -88,11 +88,11 @@ class _Displaced(NamedTuple):
 class _Contested(NamedTuple):
     """A neighbour's proposal that one of another region has replaced.
 
-    If the neighbour's frontier reaches the stamp `settled_at` without a reservation, the proposal has lost or ended.
+    If the neighbour's frontier reaches the stamp `decided_at` without a reservation, the proposal has lost or ended.
     """
 
     lost: Entry
-    settled_at: int
+    decided_at: int
 
 
 class Electors(Protocol):
@@ -153,7 +153,7 @@ class Reservations:
     def possible_holders(self, key: Key, reading: Reading) -> list[int]:
         """The neighbours that may have won `key`, and may not know yet that they have to reserve it."""
         contested = self._contested.get(key, {})
-        return [origin for origin, each in contested.items() if self._is_unsettled(key, each, reading)]
+        return [origin for origin, each in contested.items() if self._is_undecided(key, each, reading)]
 
     def touch(self, key: Key, version: Version, expires_at: int, reading: Reading) -> bool:
         """Apply a touch of `version` to its reservation. Returns whether it has one. Rule: "follow the holder" (Q2)."""
@@ -194,19 +194,19 @@ class Reservations:
 
     def _review_contested(self, key: Key, reading: Reading) -> None:
         for origin, contested in self._contested.pop(key).items():
-            if not self._is_unsettled(key, contested, reading):
+            if not self._is_undecided(key, contested, reading):
                 continue
             if self._electors.is_orphan(version_of(contested.lost)):
                 self._stand_in(key, contested.lost, reading)
             else:
                 self._contested.setdefault(key, {})[origin] = contested
 
-    def _is_unsettled(self, key: Key, contested: _Contested, reading: Reading) -> bool:
+    def _is_undecided(self, key: Key, contested: _Contested, reading: Reading) -> bool:
         """Whether a winner may rely on the contested entry, and nobody has reserved the key for it."""
         winner = version_of(contested.lost)
         if (RESERVED, *winner) in self._map.table.entries or self._has_ended(key, contested.lost, reading):
             return False
-        has_had_time = self._map.context.covers(contested.settled_at, winner.origin)
+        has_had_time = self._map.context.covers(contested.decided_at, winner.origin)
         return not has_had_time and self._electors.is_neighbour(winner.origin)
 
     def _review(self, key: Key, winner: Version, reading: Reading) -> None:
@@ -242,8 +242,8 @@ class Reservations:
         rival = self._map.table.entries.get(key)
         if rival is None or not self._electors.is_far(rival[ORIGIN]) or len(self._contested) >= _MOST_KEYS:
             return
-        settled_at = (reading.wall_ms + self._map.tuning.silent_ms) << COUNTER_BITS
-        self._contested.setdefault(key, {})[lost[ORIGIN]] = _Contested(lost, settled_at)
+        decided_at = (reading.wall_ms + self._map.tuning.silent_ms) << COUNTER_BITS
+        self._contested.setdefault(key, {})[lost[ORIGIN]] = _Contested(lost, decided_at)
         self.due_ns = min(self.due_ns, reading.mono_ns + _REVIEW_NS)
 
     def _follow_contested(self, key: Key, beaten: Entry) -> None:

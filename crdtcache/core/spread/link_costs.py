@@ -250,7 +250,7 @@ class LinkCosts:
         return is_newly_lossy or has_resumed or cost.standing_ms > 2 * standing_ms + NOISE_MS
 
     def _needs_frames(self, cost: LinkCost, now_ns: int) -> bool:
-        """Whether a suspicion of loss is open, and a third region might help. Keepalives would settle it too late."""
+        """Whether a suspicion of loss is open, and a third region might help. Keepalives would decide it too late."""
         is_suspect = self._losses[cost.region].score >= _PROBING_SCORE
         return is_suspect and now_ns >= cost.lossy_until_ns and len(self._losses) > 1
 

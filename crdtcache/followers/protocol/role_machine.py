@@ -27,7 +27,7 @@ from crdtcache.tuning import Tuning
 
 # How many leases a node waits before it changes its role again. That is 30 s by default, longer than a member needs to
 # leave or restart.
-_SETTLE_LEASES: Final = 10
+_HOLD_LEASES: Final = 10
 _SUCCESSOR_NS: Final = 3_000 * MS  # the longest wait until a follower has begun to take over
 # The longest wait for a successor that reads the folder. It is below `min_dead_age`, so the folder still has each
 # delete that was made meanwhile.
@@ -59,7 +59,7 @@ class RoleMachine:
         #: follower. The later writes are sent again, to its upstream.
         self.confirmed = NEVER
         self._may_demote = may_demote
-        self._settle_ns = _SETTLE_LEASES * tuning.silent_ms * MS
+        self._hold_ns = _HOLD_LEASES * tuning.silent_ms * MS
         self._stays_until_ns = 0
         self._alone_since_ns = NEVER
 
@@ -88,7 +88,7 @@ class RoleMachine:
         if self.role is not Role.FOLLOWER:
             return False
         self._alone_since_ns = NEVER if connected else min(self._alone_since_ns, now_ns)
-        abandoned = orphaned or now_ns - self._alone_since_ns > self._settle_ns
+        abandoned = orphaned or now_ns - self._alone_since_ns > self._hold_ns
         if has_host_lock or (self.larger is not None and abandoned):
             self.role = Role.PROMOTING
         return self.role is Role.PROMOTING
@@ -103,7 +103,7 @@ class RoleMachine:
         After a change of role it stays one for a while. Otherwise it could follow a member that is just leaving.
         """
         if self.role is not Role.REPLICA:
-            self._stays_until_ns = now_ns + self._settle_ns
+            self._stays_until_ns = now_ns + self._hold_ns
         self.role, self.larger, self.confirmed = Role.REPLICA, None, NEVER
 
 

@@ -41,7 +41,7 @@ _MEDIA: Final[dict[type, str]] = {bytes: "application/octet-stream", dict: "appl
 _TIME_TO_LIVE: Final = re.compile(r"(?<![\w-])max-age\s*=\s*\"?(\d{1,15})(?![\w.])")
 _PATH: Final = "/keys/"
 _METHODS: Final = ("GET", "HEAD", "PUT", "DELETE")
-_SETTLE_S: Final = 10.0  # how long a request waits for a node that is being filled, as `fetch` does
+_FILLING_S: Final = 10.0  # how long a request waits for a node that is being filled, as `fetch` does
 _DISABLED: Final = "this process has disabled its cache for now\n"
 
 
@@ -105,7 +105,7 @@ class KeyResource:
         if request.method in ("PUT", "DELETE"):
             await await_(self._keyspace.window.room())
         response = await self._with_key(key, at_once)
-        if "retry-after" in response.headers and await self._keyspace.settled(_SETTLE_S):
+        if "retry-after" in response.headers and await self._keyspace.await_trust(_FILLING_S):
             response = await self._with_key(key, at_once)
         return response
 

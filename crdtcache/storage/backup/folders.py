@@ -134,7 +134,7 @@ def _filling(folder: Path, source: Path, owner: Owner | None, cure: str) -> Iter
     try:
         yield hidden
         for path in [*hidden.rglob("*"), hidden]:
-            _settle(path, owner)
+            _make_durable(path, owner)
         check_empty()  # a node may have started meanwhile
         for path in sorted(hidden.iterdir()):
             path.rename(folder / path.name)
@@ -146,10 +146,10 @@ def _filling(folder: Path, source: Path, owner: Owner | None, cure: str) -> Iter
         raise
     hidden.rmdir()
     for path in made or [folder]:
-        _settle(path, owner)
+        _make_durable(path, owner)
 
 
-def _settle(path: Path, owner: Owner) -> None:
+def _make_durable(path: Path, owner: Owner) -> None:
     """Write `path` through to the disk. Root gives it to `owner`, since the service must open it."""
     if POSIX or path.is_file():
         file = os.open(path, os.O_RDONLY if POSIX else os.O_RDWR)

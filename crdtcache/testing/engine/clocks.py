@@ -59,17 +59,17 @@ class MachineClock:
 
     def step(self, now: int, by_ms: int) -> None:
         """Set the wall clock forward by `by_ms`."""
-        self._settle(now)
+        self._rebase(now)
         self._base += by_ms * MS
 
     def set_right(self, now: int) -> None:
         """Set the wall clock to the true time."""
-        self._settle(now)
+        self._rebase(now)
         self._base = EPOCH_MS * MS + now
 
     def drift(self, now: int, ppm: int) -> None:
         """From now on the clock gains `ppm` microseconds per second; -1,000,000 freezes it."""
-        self._settle(now)
+        self._rebase(now)
         self._rate = _MILLION + ppm
 
     def begin(self, now: int, kind: str, amount: int) -> None:
@@ -87,7 +87,7 @@ class MachineClock:
             self.drift(now, 0)
             self.set_right(now)
 
-    def _settle(self, now: int) -> None:
+    def _rebase(self, now: int) -> None:
         self._base = self.wall_ns(now)
         self._since = now
         self._read = (-1, self._read[1])
