@@ -16,7 +16,8 @@ from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
 
-MANUAL = [page for page in PAGES if page.startswith(("docs/", "README")) and page != "docs/changelog.md"]
+HISTORY = ("docs/changelog.md", "docs/early-releases.md")
+MANUAL = [page for page in PAGES if page.startswith(("docs/", "README")) and page not in HISTORY]
 WATCH = "crdtcache watch user:"
 FORGET = "crdtcache forget 10.0.0.3"
 SHOP = """
