@@ -7,7 +7,8 @@ import re
 from tests.swarm.patching import ROOT
 from tests.swarm.tours import TOURS
 
-PROMISES, TABLE = (ROOT / "docs/guarantees.md").read_text().split("## How they are checked")
+PROMISES = (ROOT / "docs/guarantees.md").read_text()
+TABLE = (ROOT / "tests/CHECKS.md").read_text()
 
 
 def test_each_named_check_exists():
@@ -19,4 +20,4 @@ def test_each_named_check_exists():
 
 def test_each_section_with_promises_has_a_check():
     sections = re.findall(r"^##+ (.*)", PROMISES.partition("## Limits")[0], re.MULTILINE)
-    assert [each for each in sections if f"(#{each.lower().replace(' ', '-')})" not in TABLE] == []
+    assert [each for each in sections if f"guarantees.md#{each.lower().replace(' ', '-')})" not in TABLE] == []
