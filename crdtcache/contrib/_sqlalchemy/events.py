@@ -1,9 +1,15 @@
-"""Reports the flushes and results of a session to its `AttachedRows`. It listens once any session has some."""
+"""Reports the flushes and results of a session to its `AttachedRows`.
+
+Decision: the listeners for flushes and commits begin with the watcher, and only those for statements wait until a
+session has rows. SQLAlchemy raises if an event gets a listener while it fires, and an application's listener for a
+flush may well call `attach`, or run in another thread just then.
+"""
 
 from __future__ import annotations
 
 import functools
 import threading
+import traceback
 from typing import Any, Final
 
 from sqlalchemy import event
@@ -16,7 +22,7 @@ from crdtcache.contrib._sqlalchemy.locks import RowLock
 from crdtcache.contrib._sqlalchemy.needed_parts import MERGED
 from crdtcache.contrib._sqlalchemy.rereading import was_attached
 from crdtcache.contrib._sqlalchemy.statements import SqlEffect, effect_of
-from crdtcache.contrib._sqlalchemy.watcher import watcher_of, watchers_of
+from crdtcache.contrib._sqlalchemy.watcher import Watcher, watch_sessions, watcher_of, watchers_of
 
 _starting: Final = threading.RLock()
 
@@ -26,20 +32,33 @@ def rows_of(session: Any) -> AttachedRows:
     watcher = watcher_of(session)
     if watcher.rows is None:
         with _starting:
-            _listen()
+            _listen_to_results()
         watcher.rows = AttachedRows(session, watcher.progress)
         event.listen(session, "do_orm_execute", _execute)
     return watcher.rows
 
 
+def listen() -> None:
+    """Watch all sessions from now on."""
+    with _starting:
+        if not Watcher.is_listening:
+            event.listen(Session, "detached_to_persistent", _added, raw=True)
+            event.listen(Session, "before_flush", _before_flush)
+            event.listen(Session, "after_flush", _flushed)
+            event.listen(Session, "after_flush_postexec", _after_flush)
+            event.listen(Session, "before_commit", _before_commit)
+            event.listen(Session, "after_soft_rollback", _after_rollback)
+            watch_sessions()
+
+
+def may_be_firing() -> bool:
+    """Whether SQLAlchemy has called the caller, as it calls a listener."""
+    modules = (frame.f_globals.get("__name__") for frame, _ in traceback.walk_stack(None))
+    return any(str(module).startswith("sqlalchemy.") for module in modules)
+
+
 @functools.cache
-def _listen() -> None:
-    event.listen(Session, "detached_to_persistent", _added, raw=True)
-    event.listen(Session, "before_flush", _before_flush)
-    event.listen(Session, "after_flush", _flushed)
-    event.listen(Session, "after_flush_postexec", _after_flush)
-    event.listen(Session, "before_commit", _before_commit)
-    event.listen(Session, "after_soft_rollback", _after_rollback)
+def _listen_to_results() -> None:
     event.listen(Engine, "after_cursor_execute", _after_statement)
     event.listen(Engine, "after_execute", _after_result)
     if hasattr(InstanceEvents, MERGED):

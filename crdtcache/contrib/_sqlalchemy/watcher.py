@@ -8,7 +8,6 @@ is open at that moment may have done anything.
 
 from __future__ import annotations
 
-import threading
 import weakref
 from typing import Any, ClassVar, Final
 
@@ -23,7 +22,6 @@ from crdtcache.loading.transactions.tracking import Transaction
 from crdtcache.values.libraries.sqlalchemy_rows import has_rows
 
 _NAME: Final = "_crdtcache_watcher"  # a session has one, and a connection a tuple of them
-_starting: Final = threading.RLock()
 
 
 class FollowedTransaction(Transaction):
@@ -96,15 +94,13 @@ class Watcher:
             transaction.end(committed=transaction.committed)
 
 
-def listen() -> None:
-    """Watch all sessions from now on."""
-    with _starting:
-        if not Watcher.is_listening:
-            Watcher.is_listening = True
-            event.listen(Engine, "before_cursor_execute", _before_statement)
-            event.listen(Session, "after_transaction_end", _ended)
-            event.listen(Session, "after_begin", _connected)
-            event.listen(Session, "after_transaction_create", _created)
+def watch_sessions() -> None:
+    """Add the watcher's listeners. `events.listen` does that once."""
+    event.listen(Engine, "before_cursor_execute", _before_statement)
+    event.listen(Session, "after_transaction_end", _ended)
+    event.listen(Session, "after_begin", _connected)
+    event.listen(Session, "after_transaction_create", _created)
+    Watcher.is_listening = True
 
 
 def watcher_of(session: Any, unused: object = None) -> Watcher:
@@ -113,7 +109,7 @@ def watcher_of(session: Any, unused: object = None) -> Watcher:
     if watcher is None:
         watcher = Watcher(session)
         setattr(session, _NAME, watcher)
-        # A transaction has connections here only if it began before `listen`.
+        # A transaction has connections here only if it began before `watch_sessions`.
         transaction = session.get_transaction()
         for connection, *_ in () if transaction is None else transaction._connections.values():  # noqa: SLF001
             if connection is not unused:

@@ -208,3 +208,44 @@ print(json.dumps(report))
 
 def test_the_import_costs_a_session_nothing_and_the_first_attach_trusts_no_open_transaction():
     assert run("-c", "import gc; gc.disable()" + FIRST_USE)[0] == {"more calls": 0, "after a lock": 110}
+
+
+OUTDATED_ACCOUNT = """
+import json, sys
+import sqlalchemy as sa
+from sqlalchemy import orm
+from crdtcache import Node
+from tests.system.transactions import shop
+
+cache = Node()
+engine = sa.create_engine("sqlite://", poolclass=sa.pool.StaticPool, connect_args={"check_same_thread": False})
+shop.Base.metadata.create_all(engine)
+
+@cache.cached(key="account")
+def load(session):
+    return session.get(shop.Account, 1)
+
+with orm.Session(engine) as session, session.begin():
+    for statement in shop.RESET:
+        session.execute(sa.text(statement))
+    load(session)
+    for statement in shop.OUTDATE:
+        session.execute(sa.text(statement))
+from crdtcache.contrib.sqlalchemy import attach
+"""
+
+IN_LISTENERS = """
+seen = []
+tenant = cache.cached(key="tenant")(lambda: "acme")
+sa.event.listen(orm.Session, "after_begin", lambda *_: seen.append(tenant()))
+sa.event.listen(orm.Session, "before_flush", lambda session, *_: seen.append(attach(session, load(session)).amount))
+for _ in range(2):
+    with orm.Session(engine) as session, session.begin():
+        session.get(shop.Order, 1).amount += 1
+    cache.cached(key="other")(lambda: 0)()  # a miss outside of any listener
+print(json.dumps(seen))
+"""
+
+
+def test_the_first_miss_and_the_first_attach_may_happen_in_a_listener():
+    assert run("-c", OUTDATED_ACCOUNT + IN_LISTENERS)[0] == ["acme", 110, "acme", 10]
