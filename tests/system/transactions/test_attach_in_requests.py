@@ -249,3 +249,22 @@ print(json.dumps(seen))
 
 def test_the_first_miss_and_the_first_attach_may_happen_in_a_listener():
     assert run("-c", OUTDATED_ACCOUNT + IN_LISTENERS)[0] == ["acme", 110, "acme", 10]
+
+
+LATE_FASTAPI = """
+import fastapi.testclient
+
+app = fastapi.FastAPI()
+
+@app.post("/")
+def amount():
+    with orm.Session(engine) as session:
+        return attach(session, load(session)).amount
+
+print(fastapi.testclient.TestClient(app).post("/").text)
+"""
+
+
+def test_the_first_post_is_known_if_fastapi_is_imported_after_all_cached_functions():
+    needed("fastapi")
+    assert run("-c", OUTDATED_ACCOUNT + LATE_FASTAPI)[0] == 110
