@@ -78,9 +78,13 @@ class InputReads:
         return source if isinstance(source, dict) else {}
 
     def _note_unknown_entry(self, value: object) -> None:
-        """A server may add text that follows from the address, such as a country, or a copy of the whole request."""
+        """A server may add text that follows from the address, such as a country, or a copy of the whole request.
+
+        A middleware may add what it has taken from the session, as it may to `request.state`.
+        """
         if isinstance(value, str | bytes | int | float):
             self.names.update((PEER, *ADDRESS_HEADERS))
+            self.attributes.add("state")
         elif value is not None:
             self._note_source(None)
 

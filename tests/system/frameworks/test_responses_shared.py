@@ -323,7 +323,7 @@ def app_with_visitors(read, ignore):
         name = (
             Request(scope).headers["authorization"] if "Authorization" in ignore else Request(scope).cookies["session"]
         )
-        await app({**scope, "session": {"name": name}, "user": name}, receive, send)
+        await app({**scope, "session": {"name": name}, "user": name, "user_id": name}, receive, send)
 
     return TestClient(with_visitor)
 
@@ -334,6 +334,7 @@ READS_OF_SESSION = [
     lambda request: request.scope.get("session", {})["name"],
     lambda request: dict(request.scope)["session"]["name"],
     lambda request: Request(request.scope).session["name"],
+    lambda request: request.scope["user_id"],
 ]
 
 
