@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import random
-from collections import namedtuple
+from collections import Counter, namedtuple
 
 import pytest
 
@@ -14,6 +15,7 @@ from crdtcache.followers.protocol import follower
 from crdtcache.loading import results
 from crdtcache.loading.functions import cached
 from crdtcache.loading.misses import loader, run_and_store
+from crdtcache.loading.misses.source import Source
 from crdtcache.loading.results import Rule
 from crdtcache.loading.short_paths import ShortPaths
 from tests.waiting import LIMIT_S
@@ -100,14 +102,37 @@ def test_seeded_calls_get_the_same_answers_without_a_short_path(cache, closed, m
         assert repr(transcript(cache, seed, f"fast{seed}")).replace("fast", "long") == repr(expected)
 
 
-def test_a_new_option_takes_the_long_path_by_itself(cache, monkeypatch):
-    """A contributor adds `longest` to the `Rule`, and obeys it only in `store`."""
+@pytest.fixture
+def later_rule(monkeypatch):
+    """A contributor has added `longest` to the `Rule`, and each cached function uses it."""
     fields = namedtuple("Fields", [*Rule._fields, "longest"], defaults=[*Rule._field_defaults.values(), None])
     methods = {name: each for name, each in vars(Rule).items() if name[0] != "_" and callable(each)}
     later_rule = type("LaterRule", (fields,), methods)
     rule_of = cached.CachedOptions.rule
     monkeypatch.setattr(cached.CachedOptions, "rule", lambda *args: later_rule(*rule_of(*args), longest=5))
+    return later_rule
 
+
+def test_a_new_option_that_outdates_values_is_asked_at_each_hit(cache, later_rule, monkeypatch):
+    monkeypatch.setattr(Source, "needs_refresh", lambda source, key: len(cache.peek(key, "")) > source.rule.longest)
+    runs = Counter()
+
+    def text(length):
+        runs[length] += 1
+        return "x" * length
+
+    async def atext(length):
+        return text(length)
+
+    single, awaited = cache.cached(key="one:{length}")(text), cache.cached(key="async:{length}")(atext)
+    many = cache.cached_many(key="many:{}")(lambda lengths: {length: text(length) for length in lengths})
+    for _ in range(3):
+        single(1), asyncio.run(awaited(2)), many([3])
+        single(7), asyncio.run(awaited(8)), many([9])
+    assert runs == {1: 1, 2: 1, 3: 1, 7: 3, 8: 3, 9: 3}
+
+
+def test_a_new_option_takes_the_long_path_by_itself(cache, later_rule, monkeypatch):
     def store(cache, rule, load, *args, **options):
         if len(load.value) <= rule.longest:
             results.store(cache, rule, load, *args, **options)
