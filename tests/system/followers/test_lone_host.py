@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+import threading
 import time
 
 import pytest
 
+from crdtcache import Node
 from crdtcache.cache.state import write_window
 from crdtcache.followers.protocol import write_queue
+from crdtcache.storage.change_log.change_log_file import ChangeLogFile
 from crdtcache.testing import Simulation, sleep
+from crdtcache.timeouts import TIMEOUTS
+from tests.waiting import LIMIT_S
 
 KEYS = [f"price:{number}" for number in range(1_000)]
 STEP = 8 * write_window.WRITE_COST
@@ -61,3 +66,21 @@ def test_an_old_write_counts_as_lost_only_without_a_disk(settings, is_kept):
         sim.fault("kill", "node-1", 1, process="replica")
         assert sim.call(is_confirmed) is is_kept
         assert sim.call(lambda cache: cache.wait_ready(20) and cache.fetch(KEYS[0]) is not None) is is_kept
+
+
+@pytest.mark.slow
+def test_writers_go_on_long_before_a_hanging_disk_counts_as_failing(tmp_path, monkeypatch):
+    answers = threading.Event()
+    save = ChangeLogFile.save
+    with (
+        Node(listen="127.0.0.1:0", path=tmp_path, control=False) as replica,
+        Node([replica.status()["address"]], follow=True, control=False) as worker,
+    ):
+        assert worker.wait_ready(LIMIT_S)
+        monkeypatch.setattr(TIMEOUTS, "silent_disk_s", 0.1)
+        monkeypatch.setattr(ChangeLogFile, "save", lambda *given, **named: answers.wait(60) and save(*given, **named))
+        try:
+            worker.set_many(dict.fromkeys(KEYS, "new"))
+            assert replica.status()["disk"] == "saving"
+        finally:
+            answers.set()
