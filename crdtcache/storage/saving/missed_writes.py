@@ -123,7 +123,7 @@ class MissedWrites:
             peer = peer_that_holds(replica, holder)
             if peer is not None and (peer.connected or (peer.standing != "down" and not self._noted)):
                 return []
-            if self._is_private and holder.name and not (self._noted or replica.report.has_removals):
+            if self._is_private and holder.name and not (self._noted or replica.report.has_deletes):
                 return []
             return replica.report.latest_versions()
 

@@ -115,12 +115,28 @@ def test_a_note_that_was_cut_short_counts(folder):
     assert entries_in(folder) == {}
 
 
-def test_a_second_run_of_a_private_cache_costs_the_folder_only_if_it_removes_something(folder):
+def test_a_second_run_of_a_private_cache_that_deletes_nothing_costs_the_folder_nothing(folder):
     with node_at(folder), node_at(folder) as second:
         second["result"] = 42
+        with second.lock("job"):
+            second.set("brief", 1, ttl=0.001)
+        eventually(lambda: second.stats()["expired"])
     assert entries_in(folder) == {"admin:7": True, "price": 10}
+
+
+DELETES = {
+    **{kind: REVOCATIONS[kind] for kind in ("delete", "namespace", "clear")},
+    "key with a TTL": lambda node: (node.set("admin:7", True, ttl=60), node.delete("admin:7")),
+    "counter": lambda node: (node.incr("admin:7:logins", ttl=60), node.delete("admin:7:logins")),
+    "tag": lambda node: node.invalidate_tags("admins"),
+    "tag that keeps stale values": lambda node: node.invalidate_tags("admins", keep_stale=True),
+}
+
+
+@pytest.mark.parametrize("kind", DELETES)
+def test_a_delete_in_a_second_run_of_a_private_cache_is_not_undone(folder, kind):
     with node_at(folder), node_at(folder) as second:
-        second.delete("admin:7")
+        DELETES[kind](second)
     assert entries_in(folder) == {}
 
 
