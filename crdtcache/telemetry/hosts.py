@@ -103,8 +103,9 @@ def _guessed_seeds(status: _Json, members: Sequence[_Json]) -> list[Seed]:
     if has_found_none and not status["settings"].get("follow"):
         return []
     seeds = []
+    replicas = members if status["partial"] else [status, *members]
     for seed in parse_peers(given) if isinstance(given, list) else ():
-        origins = [each["origin"] for each in members if _short_name(each["name"]) == seed.host.partition(".")[0]]
+        origins = [each["origin"] for each in replicas if _short_name(each["name"]) == seed.host.partition(".")[0]]
         if seed.ip is not None or origins or has_found_none:
             seeds.append(
                 Seed(name=str(seed), addresses=[str(seed)], origins=origins, state="never reached", is_shared=False)

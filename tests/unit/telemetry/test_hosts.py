@@ -113,6 +113,12 @@ def test_on_localhost_the_url_tells_hosts_apart_by_their_ports():
     assert states(status) == [("127.0.0.1", "eu", "this host")]
 
 
+def test_an_earlier_release_does_not_list_the_former_replica_of_its_host():
+    former = member(2, "10.0.0.1:7000", standing="left", name="eu1-gunicorn-aaaaaa-replica-cccccc-2")
+    status = replica(former, address="10.0.0.1:41234", given=["eu1:7000"])
+    assert states(status) == [("eu1", "eu", "this host")]
+
+
 def test_a_healthy_pair_has_six_lines():
     status = replica(member(2, "10.0.0.2:7000"))
     status["hosts"] = hosts_of(status, URL, {2: 256_000_000})
