@@ -8,7 +8,7 @@ from tests.swarm.patching import ROOT
 from tests.swarm.tours import TOURS
 
 PROMISES = (ROOT / "docs/guarantees.md").read_text()
-TABLE = (ROOT / "tests/CHECKS.md").read_text()
+TABLE = (ROOT / "tests/CHECKS.md").read_text().partition("## The limits")[0]
 
 
 def test_each_named_check_exists():
