@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 
 import pytest
+import trio
 
-from crdtcache import CounterError, NoAnswer
+from crdtcache import CounterError, NoAnswer, Node
 from crdtcache.contrib.middleware import CrdtCacheASGI, CrdtCacheWSGI
 from crdtcache.testing import Simulation, sleep
 from tests.system.outages.states import HOST, host_for
@@ -170,3 +171,17 @@ def test_pop_returns_a_value_that_only_another_node_has_in_memory():
 
     with Simulation(lambda cache: cache, 2) as sim:
         assert sim.call(redeem) == (None, "Ada", None)
+
+
+def test_pop_deletes_an_evicted_value_in_the_loop_that_runs_the_network():
+    async def main():
+        async with Node(listen="127.0.0.1:0") as first, Node([first.status()["address"]], listen=None) as second:
+            assert await second.aready(30)
+            second.set("row", 1)
+            assert await second.areplicated(timeout=30)
+            second.evict("row")
+            assert second.pop("row", None) is None
+            assert await second.areplicated(timeout=30)
+            assert "row" not in first
+
+    trio.run(main)
