@@ -184,6 +184,7 @@ class NoAnswer(CrdtCacheError, TimeoutError):
 
     A write of a worker raises it if the worker has had no replica for so long that its queue of writes is full.
     A log-out or a POST under the middleware raises it if no replica has its change. That change stays in the queue.
+    Such a POST also raises it if an increment may have ended with its replica.
 
     >>> from crdtcache import NoAnswer
     >>> issubclass(NoAnswer, TimeoutError)

@@ -17,11 +17,13 @@ class OwnWrites:
     A node is named by the `id` of its `cache.state.write_ledger`, so that a leftover context keeps no node alive.
     """
 
-    __slots__ = ("_outer", "changes", "heard", "will_send")
+    __slots__ = ("_outer", "changes", "has_lost_increment", "heard", "will_send")
 
     def __init__(self) -> None:
         #: For each node, the number that its ledger has given to the request's last change.
         self.changes: dict[int, int] = {}
+        #: Whether an increment of the request may have ended with a replica.
+        self.has_lost_increment = False
         #: The nodes that have made a roll call since the request began (`cache.results_in_transit`).
         self.heard: tuple[int, ...] = ()
         #: Whether the middleware has yet to send and await the writes, before the headers of the response.
@@ -46,6 +48,10 @@ class OwnWrites:
         while record is not None and record.changes.get(node) != number:
             record.changes[node] = number
             record = record._outer  # noqa: SLF001 - of this class
+
+    def note_lost_increment(self) -> None:
+        """Note that an increment may be lost. Any thread may call it."""
+        self.has_lost_increment = True
 
 
 running: Final[set[OwnWrites]] = set()

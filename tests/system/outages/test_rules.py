@@ -8,6 +8,7 @@ import pytest
 import trio
 
 from crdtcache import CounterError, NoAnswer, Node
+from crdtcache.contrib._shared.internals import Internals
 from crdtcache.contrib.middleware import CrdtCacheASGI, CrdtCacheWSGI
 from crdtcache.testing import Simulation, sleep
 from tests.system.outages.states import HOST, host_for
@@ -134,6 +135,33 @@ def test_a_body_is_closed_and_a_stream_is_cut_short_if_no_replica_has_the_change
         host.call(post)
         host.call(stream)
     assert events == ["closed", "http.response.start"]
+
+
+def test_only_the_post_whose_increment_has_ended_with_its_replica_fails():
+    def outcome(method, write):
+        def handler(cache):
+            try:
+                request(cache, method, lambda: write(cache))
+            except NoAnswer:
+                return "fails"
+            return "answered"
+
+        return host.sim.request(handler, at=HOST, worker=0)
+
+    with host_for("killed") as host:
+        host.call(lambda cache: cache.incr("stock") and cache.wait_replicated(to="region"))
+        host.stalled(0.5)
+        requests = [
+            outcome("POST", lambda cache: cache.incr("stock")),
+            outcome("GET", lambda cache: cache.incr("stock")),
+            outcome("POST", lambda cache: cache.set("row", 1)),
+            outcome("POST", lambda cache: Internals(cache).count_hits("stock", 1, 60) and cache.set("row", 1)),
+        ]
+        sleep(0.1)
+        host.killed(1)
+        requests.append(outcome("POST", lambda cache: cache.incr("stock")))
+        host.sim.settle()
+    assert [each.result for each in requests] == ["fails", *4 * ["answered"]]
 
 
 def test_incr_does_not_replace_a_value_with_tags_that_a_successor_hides():
