@@ -81,19 +81,20 @@ class Site:
         self.workers: list[SiteWorker] = []
         self._folder = folder
         self._has_disks = has_disks
-        self._url = f"crdtcache://:{os.urandom(20).hex()}@{','.join(self.addresses)}/shop?preset=production"
+        self.secret = os.urandom(20).hex()  # that of the workers that start from now on
 
     def worker(self, host: int, *, concurrency: str = "threads", tree: Path | None = None) -> SiteWorker:
         """Start a worker, without waiting for it."""
         folder = self._folder / str(host)
         folder.mkdir(exist_ok=True)
-        url = f"{self._url}&listen={self.addresses[host]}" + f"&path={folder}/cache" * self._has_disks
+        url = f"crdtcache://:{self.secret}@{','.join(self.addresses)}/shop?preset=production"
+        url += f"&listen={self.addresses[host]}" + f"&path={folder}/cache" * self._has_disks
         self.workers.append(SiteWorker(url, folder, concurrency=concurrency, tree=tree))
         return self.workers[-1]
 
-    def await_ready(self) -> None:
-        """Wait until each worker is ready, and knows the replicas of all hosts."""
-        for worker in self.workers:
+    def await_ready(self, *workers: SiteWorker) -> None:
+        """Wait until each of `workers`, by default all, is ready and knows the replicas of all hosts."""
+        for worker in workers or self.workers:
             assert worker("cache.wait_ready(60)") is True
             linked = "sum(bool(peer.address) and peer.connected for peer in cache.peers)"
             eventually(lambda worker=worker, linked=linked: worker(linked) == len(self.addresses))
@@ -103,6 +104,10 @@ class Site:
         (lock,) = (self._folder / str(host)).glob("crdtcache-*/host-*.lock")
         _, _, end = lock.read_text().rpartition("replica-")
         return int(end.partition("-")[2] or 0)
+
+    def replicas(self, host: int) -> list[int]:
+        """The pids of a host's replica, and of a predecessor that still hands over."""
+        return list(replicas_in(self._folder / str(host)))
 
     def kill_and_hold(self, host: int) -> int:
         """Kill a replica, and stop its successor before that serves. Returns the pid to continue."""

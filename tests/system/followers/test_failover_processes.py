@@ -48,6 +48,26 @@ def test_workers_bridge_a_kill_at_the_neighbour_and_return(concurrency):
 
 
 @pytest.mark.long
+def test_a_worker_shows_its_own_secrets_and_not_those_of_a_replica_from_before_a_rotation():
+    with site(has_disks=False) as pair:
+        old = pair.secret
+        new = os.urandom(20).hex()
+        assert pair.worker(0)("cache.status()['host']['full_node']")
+        pair.secret = f"{old},{new}"
+        worker = pair.worker(0)
+        assert worker("cache.status()['host']['full_node']")
+        former = pair.replica(0)
+        pair.workers[0].process.kill()
+        eventually(lambda: former not in pair.replicas(0))
+        pair.secret = new
+        other = pair.worker(1)
+        pair.await_ready(worker, other)
+
+        pair.kill_and_hold(0)
+        eventually(lambda: worker.neighbour)
+
+
+@pytest.mark.long
 @pytest.mark.parametrize("has_disks", [True, False])
 def test_a_kill_of_both_replicas_undoes_no_delete(has_disks):
     assert double_kill.play(3, has_disks=has_disks) == [set()] * 3
