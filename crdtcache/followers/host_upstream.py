@@ -91,6 +91,7 @@ class HostSource(UpstreamFinder):
         super().__init__(connection)
         self._lock, self._pause_s = lock, FIRST_PAUSE_S
         self._settings_check = SettingsCheck(connection, settings)
+        self._is_socket_dead = False  # whether the last attempt to connect has found a socket at which nobody listens
 
     def review(self, conditions: Conditions) -> None:
         """Report the settings of this process that the replica does not have."""
@@ -122,6 +123,7 @@ class HostSource(UpstreamFinder):
 
     def _connect(self) -> FramedSocket | None:
         connection = None
+        self._is_socket_dead = False
         try:
             connection = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
             connection.setblocking(False)
@@ -131,6 +133,7 @@ class HostSource(UpstreamFinder):
         except OSError as error:
             if connection is not None:
                 connection.close()
+            self._is_socket_dead = isinstance(error, ConnectionRefusedError)
             self.failure = self.error or f"{self._lock.socket}: {error.strerror or error}"
             return None
         self.failure = self.error = ""

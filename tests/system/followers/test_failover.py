@@ -9,6 +9,7 @@ import pytest
 
 from crdtcache import LockError
 from crdtcache.contrib.sessions import Sessions
+from crdtcache.runtime.roles import Roles
 from crdtcache.server.http.metrics import exposition
 from crdtcache.testing import Simulation, sleep
 
@@ -108,6 +109,34 @@ def test_the_workers_of_a_deploy_wait_for_their_own_replica():
         sim.fault("deploy", "all", 1)
         sim.settle()
         assert not [record for record in sim.log if "on another host" in record.text]
+
+
+def open_slowly(monkeypatch):
+    """Let each replica pause between opening its socket and telling its starter."""
+    open_to_host = Roles.open_to_host
+
+    def open_and_pause(roles):
+        open_to_host(roles)
+        time.sleep(0.3)
+
+    monkeypatch.setattr(Roles, "open_to_host", open_and_pause)
+
+
+def test_the_socket_of_a_starting_replica_does_not_pass_for_a_crash(monkeypatch):
+    open_slowly(monkeypatch)
+    with hosts() as sim:
+        sim.fault("deploy", "node-1", 1)
+        sim.settle()
+        assert not [record for record in sim.log if "on another host" in record.text]
+
+
+def test_workers_that_start_after_a_kill_of_the_whole_service_follow_the_neighbour(monkeypatch):
+    open_slowly(monkeypatch)
+    with hosts(workers=2) as sim:
+        for process in (0, 1, "replica"):
+            sim.fault("kill", "node-1", 1, process=process)
+        sim.settle()
+        assert len([record for record in sim.log if "on another host" in record.text]) == 2
 
 
 def test_the_neighbour_counts_as_another_host():
