@@ -139,6 +139,26 @@ def test_workers_that_start_after_a_kill_of_the_whole_service_follow_the_neighbo
         assert len([record for record in sim.log if "on another host" in record.text]) == 2
 
 
+@pytest.mark.parametrize("stalls_neighbour", [False, True])
+def test_a_worker_that_closes_beside_a_stalled_upstream_delivers_its_writes(stalls_neighbour):
+    def write_and_close(cache):
+        cache.set("key", 1)
+        cache.close()
+
+    with hosts(3) as sim:
+        sim.fault("stall", "node-1", 25, process="replica")
+        reader = "node-2"
+        if stalls_neighbour:
+            await_true(sim, neighbour, "node-1")
+            is_second = sim.call(neighbour, at="node-1") == sim.call(replica, at="node-2")
+            stalled, reader = ("node-2", "node-3") if is_second else ("node-3", "node-2")
+            sim.fault("stall", stalled, 15, process="replica")
+        sim.call(write_and_close, at="node-1")
+        sleep(0.1)
+        assert sim.call(lambda cache: cache.fetch("key"), at=reader) == 1
+        assert not [record for record in sim.log if "unsent writes" in record.text]
+
+
 def test_the_neighbour_counts_as_another_host():
     def wait(cache):
         cache.set("key", 1)
