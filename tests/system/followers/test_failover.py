@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 import time
 
 import pytest
 
 from crdtcache import LockError
 from crdtcache.contrib.sessions import Sessions
+from crdtcache.followers import failover
 from crdtcache.runtime.roles import Roles
 from crdtcache.server.http.metrics import exposition
 from crdtcache.testing import Simulation, sleep
@@ -157,6 +159,15 @@ def test_a_worker_that_closes_beside_a_stalled_upstream_delivers_its_writes(stal
         sleep(0.1)
         assert sim.call(lambda cache: cache.fetch("key"), at=reader) == 1
         assert not [record for record in sim.log if "unsent writes" in record.text]
+
+
+def test_a_worker_whose_venv_was_removed_stays_at_home(monkeypatch):
+    with hosts() as sim:
+        monkeypatch.setattr(failover, "is_removed", lambda: True)
+        monkeypatch.setitem(sys.modules, "crdtcache.followers.neighbour_search", None)
+        sim.fault("stall", "node-1", 5, process="replica")
+        sim.settle()
+        assert not [record for record in sim.log if "ModuleNotFoundError" in record.text]
 
 
 def test_the_neighbour_counts_as_another_host():
