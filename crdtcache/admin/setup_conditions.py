@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from crdtcache.admin.seeds import addresses_of, given_seeds
 from crdtcache.cache.state.node_state import NodeState
-from crdtcache.config.addresses import Address, parse
+from crdtcache.config.addresses import Address, own_port, parse
 from crdtcache.core.clock import MS
 from crdtcache.core.members.redial import host_of, is_localhost
 from crdtcache.core.replica import Replica
@@ -143,7 +143,8 @@ class SetupConditions:
         if not (peer.connected and peer.address and is_alike and host_of(peer.address) == host_of(profile.advertise)):
             return False
         if (listen := self._fixed_listen()) is not None and peer.address.endswith(f":{listen.port}"):
-            return True  # it has the port of this replica
+            # It has the port of this replica. On a laptop, any process may take that before the development server.
+            return str(listen) != f"localhost:{own_port(profile.cluster)}" or "-replica-" in peer.name
         contact = replica.links.directory.book.addresses.get(peer.address)
         if is_localhost(peer.address) or (contact is not None and contact.seed):
             return False

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import secrets
 import tempfile
 from contextlib import contextmanager
 
@@ -10,7 +11,7 @@ import pytest
 
 from crdtcache import Node
 from crdtcache.cli.commands import main
-from crdtcache.network.connecting import seed_lookup
+from crdtcache.network.connecting import seed_lookup, tcp_sockets
 from crdtcache.timeouts import TIMEOUTS
 from tests.ports import free_port
 from tests.waiting import eventually
@@ -47,7 +48,8 @@ def is_named(status, caplog):
 
 
 def resolve(monkeypatch, **addresses):
-    monkeypatch.setattr(seed_lookup, "hosts_of", lambda name: [addresses[name]])
+    for module in (seed_lookup, tcp_sockets):
+        monkeypatch.setattr(module, "hosts_of", lambda name: [addresses[name]])
 
 
 def kinds(node):
@@ -106,6 +108,14 @@ def test_a_second_replica_with_a_private_tmpdir(monkeypatch, tmp_path, is_named)
         monkeypatch.setattr(TIMEOUTS, "overlap_s", 0)
         eventually(lambda: is_named(f"a second replica runs on this host, {first.name}", "PrivateTmp="))
         eventually(lambda: is_named(f"not saved in {tmp_path}, because pid {os.getpid()} on"))
+
+
+def test_a_development_server_may_start_after_another_process_of_its_project(monkeypatch):
+    monkeypatch.setattr(TIMEOUTS, "overlap_s", 0)
+    monkeypatch.setenv("CRDTCACHE_URL", f"crdtcache:///shop{secrets.token_hex(4)}")
+    with Node.from_env() as shell, Node.from_env(one_copy_per_host=True) as server:
+        assert server.wait_ready(60, min_peers=1)
+        assert kinds(shell) == kinds(server) == set()
 
 
 def test_workers_that_share_a_folder_have_no_condition_and_keep_it(monkeypatch, tmp_path):
