@@ -169,7 +169,7 @@ class Replay:
                 persistence.clear_step(self._clock.reading())
             self._after_step("removing cleared keys")
         with self._lock:
-            adopted = persistence.account(saved, whole=self._whole, is_early=is_early)
+            adopted = persistence.account(saved, whole=self._whole)
             if saved is not None and not saved.origin:  # releases up to 0.8.0 save none
                 persistence.note_older_tags(self._clock.reading())
         self._flag_older_sessions()

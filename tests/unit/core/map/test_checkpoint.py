@@ -144,6 +144,24 @@ def test_a_replica_that_has_met_others_keeps_its_own_context():
     assert not world["a"].persistence.account(disk.accounted, whole=True)
 
 
+def test_a_successor_that_knows_the_members_from_its_workers_needs_no_repair():
+    world = World("ab")
+    disk = Disk(world["a"])
+    world.calm()
+    for number in range(2 * FAST.log_records):
+        world.put("b", number, 1)
+    world.calm()
+    disk.save()
+    member = world["a"].members.known[world["b"].origin].record
+    successor = world.add("a")
+    successor.links.meet([member], world.reading("a"))
+    world.delete("b", 0)
+    successor.persistence.restore(disk.entries.items(), world.reading("a"))
+    assert successor.persistence.account(disk.accounted, whole=True)
+    world.calm()
+    assert (world.get("a", 0), world.get("a", 1), successor.report.stats()["sessions"]) == (None, 1, 0)
+
+
 def test_entries_of_a_clock_that_ran_ahead_are_still_there():
     world = World("a", offsets={"a": 50_000})
     world.put("a", "x", 1)
