@@ -15,11 +15,13 @@ from tests.ports import free_port
 from tests.system.followers.support import replicas_in
 from tests.waiting import LIMIT_S, eventually
 
-# What differs between two runs: the name of a node, a secret, and any number with its unit.
+# What differs between two runs: the name of a node or host, a folder, a secret, and any number with its unit.
 _VARYING = (
     (r"[\w.-]+-[0-9a-f]{6}-\d+", "NODE"),
+    (r"(?m)^  (?:127\.0\.0\.1:\d+|(?:eu|us)\d)(?=  )", "  HOST"),
+    (r"(?<=saving in )/\S+", "FOLDER"),
     (r"//:[\w-]+@", "//:SECRET@"),
-    (r"(?<![\w:])\d+(?:[.,]\d+)*(?: (?:[kMG]?B|[mµ]?s|keys?)\b)?", "N"),
+    (r"(?<![\w:])\d+(?:[.,]\d+)*(?: (?:[kMG]?B|[mµ]?s|keys?|workers?)\b)?", "N"),
     (r" +", " "),
 )
 
