@@ -26,12 +26,14 @@ def run(code, *options):
 
 
 def test_no_module_draws_from_the_applications_random_or_switches_the_collector():
-    allowed = {"random": {"Random", "SystemRandom"}, "gc": {"get_referents"}}  # which only reads
+    allowed = {"random": {"Random", "SystemRandom"}, "gc": {"get_referents", "is_tracked"}}  # which only read
     found = []
     for file in TOP.glob("crdtcache/**/*.py"):
         text = file.read_text()
-        # The demo owns its processes. A simulation must control both to repeat a seed, and restores them at its end.
-        is_owner = "demo" in file.parts or file.parent == TOP / "crdtcache/testing/virtual"
+        # The demo and the replica of a host own their processes.
+        # A simulation must control both to repeat a seed, and restores them at its end.
+        owns_process = "demo" in file.parts or file == TOP / "crdtcache/cli/replica.py"
+        is_owner = owns_process or file.parent == TOP / "crdtcache/testing/virtual"
         if is_owner or not re.search(r"(import|from) (random|gc)\b", text):
             continue
         for node in ast.walk(ast.parse(text)):
