@@ -70,7 +70,7 @@ class EvictedValues:
         silence = self._silence()
         if not self._open or silence is not None:
             saved = self._unwritten(key, ghost)
-            found = saved is not None and self._replica.persistence.take_back(key, saved, self._clock.reading())
+            found = saved is not None and self._take_for_lookup(key, saved)
             self._note_answer(key, None if found else silence)
             return False
         self._within_ms[key] = max(within_ms, self._within_ms.get(key, 0))
@@ -101,6 +101,9 @@ class EvictedValues:
         self._wanted, self._within_ms = {}, {}
         self._replica.persistence.keep_evicted(None)
         self._replica.warm_up.attach(None)
+
+    def _take_for_lookup(self, key: Key, saved: Entry) -> bool:
+        return self._replica.persistence.take_back(key, saved, self._clock.reading(), for_lookup=True)
 
     def _silence(self) -> Silence | None:
         """Since when no value at all can be read, so that lookups need not queue. None if reads are worth a try."""
@@ -173,13 +176,14 @@ class EvictedValues:
         with self._lock:
             reading = self._clock.reading()
             for key, answer in answers.items():
-                found = isinstance(answer, tuple) and persistence.take_back(key, answer, reading)
+                within_ms = self._within_ms.pop(key, None)
+                for_lookup = within_ms is not None
+                found = isinstance(answer, tuple) and persistence.take_back(key, answer, reading, for_lookup=for_lookup)
                 if not found and (ghost := self._ghost(key)) and (saved := self._unwritten(key, ghost)):
                     # The key was rewritten and evicted again during the read. Restore that newer value from the write
                     # queue.
-                    found = persistence.take_back(key, saved, reading)
+                    found = persistence.take_back(key, saved, reading, for_lookup=for_lookup)
                 self._note_answer(key, None if found else answer)
-                within_ms = self._within_ms.pop(key, None)
                 if self._wanted.pop(key, False) and not found:
                     self._replica.operations.ask_members(key, reading, within_ms)
                 persistence.disk_answered(key)

@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from crdtcache import Node
+from crdtcache.core.full_cache.refetch import DiskReads
 from crdtcache.node import assembly_of
 from crdtcache.process.files import RandomAccessFile
 from crdtcache.storage.value_log.reader_thread import DiskValues
@@ -181,3 +182,17 @@ def test_a_fetch_reads_a_small_value_itself_but_only_one_waits_for_the_disk(tmp_
         assert "key 0" not in disk_values.waiting()[0]  # it was evicted again, and the disk still has it
         with disk_values._caller:
             assert other.submit(node.fetch, "key 0", "late", 0.01).result(60) == "late"
+
+
+@pytest.mark.parametrize("is_in_page_cache", [True, False])
+def test_a_lookup_finds_a_value_that_a_peer_asks_for_at_the_same_time(tmp_path, monkeypatch, is_in_page_cache):
+    """A value that is read only for a peer is the next to be evicted."""
+    filled(tmp_path).close()
+    read = RandomAccessFile.read if is_in_page_cache else lambda *_: b""
+    monkeypatch.setattr(RandomAccessFile, "read_cached", read)
+    monkeypatch.setattr(DiskValues, "read_now", lambda *_: False)  # as while the peer's request is queued
+    with Node(path=tmp_path, **_SMALL) as node:
+        assert node.wait_ready(60)
+        node.update({f"other {number}": number for number in range(50)})
+        monkeypatch.setattr(DiskReads, "is_requested", lambda _, key: key == "key 0")
+        assert node.fetch("key 0") == "value 0"
