@@ -184,15 +184,23 @@ def test_a_fetch_reads_a_small_value_itself_but_only_one_waits_for_the_disk(tmp_
             assert other.submit(node.fetch, "key 0", "late", 0.01).result(60) == "late"
 
 
-@pytest.mark.parametrize("is_in_page_cache", [True, False])
-def test_a_lookup_finds_a_value_that_a_peer_asks_for_at_the_same_time(tmp_path, monkeypatch, is_in_page_cache):
-    """A value that is read only for a peer is the next to be evicted."""
+def test_a_lookup_finds_a_value_that_a_peer_asks_for_among_others(tmp_path, monkeypatch):
+    """A value that is read only for a peer makes room for the next ones that the peer asks for."""
     filled(tmp_path).close()
-    read = RandomAccessFile.read if is_in_page_cache else lambda *_: b""
-    monkeypatch.setattr(RandomAccessFile, "read_cached", read)
+    fetch_value = DiskValues.fetch_value
+
+    def before_reads_for_the_peer(values, key, *within):
+        is_coming = fetch_value(values, key, *within)
+        for other in (f"key {number}" for number in range(1, 21)):
+            if (ghost := values._ghost(other)) is not None:
+                values._answer({other: values.read(other, ghost)})
+        return is_coming
+
+    monkeypatch.setattr(RandomAccessFile, "read_cached", RandomAccessFile.read)
     monkeypatch.setattr(DiskValues, "read_now", lambda *_: False)  # as while the peer's request is queued
     with Node(path=tmp_path, **_SMALL) as node:
         assert node.wait_ready(60)
-        node.update({f"other {number}": number for number in range(50)})
-        monkeypatch.setattr(DiskReads, "is_requested", lambda _, key: key == "key 0")
+        node.update({f"used {number}": number for number in range(50)})
+        monkeypatch.setattr(DiskReads, "is_requested", lambda *_: True)
+        monkeypatch.setattr(DiskValues, "fetch_value", before_reads_for_the_peer)
         assert node.fetch("key 0") == "value 0"
