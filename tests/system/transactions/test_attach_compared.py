@@ -227,7 +227,8 @@ class Request(Program):
                 try:
                     await getattr(self, name)(row)
                     answer.append(await self.call(lambda _: [shop.describe(each) for each in self.held.values()]))
-                except (sa.exc.SQLAlchemyError, AttributeError) as error:  # an order may have lost its account
+                # An order may have lost its account, or be deleted already, of which SQLAlchemy warns.
+                except (sa.exc.SQLAlchemyError, sa.exc.SAWarning, AttributeError) as error:
                     answer.append(type(error).__name__)
                     await self.rollback(row)
         return answer
