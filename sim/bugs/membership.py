@@ -100,7 +100,7 @@ def r1_any_peer_fills() -> list[Patch]:
 
 
 @bug("rolling-deploy")
-def r2_one_answer_settles_a_seed() -> list[Patch]:
+def r2_one_answer_covers_a_seed() -> list[Patch]:
     """R2: the first answer at a virtual IP is taken for the only node behind it."""
 
     def broken(self: Any, address: str, *, shared: bool) -> None:  # noqa: ARG001

@@ -18,7 +18,7 @@ __all__ = ["SLOW_LINKS", "CatchesUp", "CrossesOnce", "NotStale"]
 
 _WRITE_BYTES = 250  # besides the value: key and version, once more ahead of it, the frame, its echo, and frontiers
 _IDLE_BYTES = 250  # a second, of one connection
-_TAKEOVER = 5 * SECOND  # until another member has taken the place of one that crashed
+_REPLACED = 5 * SECOND  # until another member has taken the place of one that crashed
 
 
 class _SlowLink(Check):
@@ -53,7 +53,7 @@ class _SlowLink(Check):
 
 
 class CrossesOnce(_SlowLink):
-    """I9: a written byte crosses to another region at most 1.1 times. A crash may repeat a takeover's worth."""
+    """I9: a written byte crosses to another region at most 1.1 times. A crash may repeat some seconds' worth."""
 
     name = "I9"
 
@@ -70,7 +70,7 @@ class CrossesOnce(_SlowLink):
         """Compare them with the bytes that were sent."""
         world = self.world
         connections = sum(a.region < b.region for a in world.nodes for b in world.nodes)
-        repeated = SECOND + len(self.crashes) * _TAKEOVER  # a comparison may repeat the writes that are in flight
+        repeated = SECOND + len(self.crashes) * _REPLACED  # a comparison may repeat the writes that are in flight
         besides = (world.now + 10 * SECOND) * _IDLE_BYTES * connections + repeated * self.rate
         for (source, _), crossed in world.network.crossed.items() if self.rate else ():
             # Echoes and requests go the other way.
@@ -87,8 +87,8 @@ class NotStale(_SlowLink):
     def wrote(self, _: SimNode, write: Write) -> None:
         """Look at its key when the time is over."""
         if self.rate:
-            near = [c for c in self.crashes if c.start_ms * MS - 2 * SECOND < write.at < c.end_ms * MS + _TAKEOVER]
-            self.expect(write, 2 * SECOND + len(near) * _TAKEOVER)
+            near = [c for c in self.crashes if c.start_ms * MS - 2 * SECOND < write.at < c.end_ms * MS + _REPLACED]
+            self.expect(write, 2 * SECOND + len(near) * _REPLACED)
 
     def judge(self, node: SimNode, write: Write) -> None:
         """The node shows this write, a later one, or nothing."""
@@ -126,7 +126,7 @@ class CatchesUp(_SlowLink):
         """If the queue is empty, set the time for the values of its last backlog."""
         backlog, free_at = self._backlogs[region], self._free_at[region]
         if backlog and free_at <= self.world.now:
-            due = free_at + (free_at - backlog[0].at) // 4 + 2 * SECOND + 2 * len(self.crashes) * _TAKEOVER
+            due = free_at + (free_at - backlog[0].at) // 4 + 2 * SECOND + 2 * len(self.crashes) * _REPLACED
             self._latest = max(self._latest, due)  # a backlog that ends late delays the next writes
             for write in backlog:
                 self.expect(write, self._latest - write.at)

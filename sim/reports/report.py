@@ -132,8 +132,8 @@ def _key(recording: Recording) -> str | None:
     found, cut = recording.result.violation, longest_cut(recording.result.plan)
     if found is not None or cut is None:
         return None
-    settled = [c for c in recording.conflicts if cut.start_ms * MS <= c.lost.at and c.won.at <= cut.end_ms * MS]
-    return max(settled, key=lambda c: c.won.at).won.key if settled else None
+    decided = [c for c in recording.conflicts if cut.start_ms * MS <= c.lost.at and c.won.at <= cut.end_ms * MS]
+    return max(decided, key=lambda c: c.won.at).won.key if decided else None
 
 
 def _figure(drawing: Drawing, caption: str) -> str:

@@ -6,7 +6,7 @@ last heard from here. So the round trip is known, and a late message does not lo
 
     the own offset jumps         the time continues by monotonic time until peers have confirmed the jump
     3 clocks or more, own too    if off by more than max_drift / 2 from the median of the plain clocks: use the median
-    2 clocks                     the younger generation takes over the time of the older one, as it was when they met
+    2 clocks                     the younger generation takes the time of the older one, as it was when they met
     they agree within half of it the correction ends
 
 Decision: the median is taken of the uncorrected clocks. With corrected clocks, a wrong time that all have agreed on

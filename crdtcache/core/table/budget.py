@@ -135,7 +135,7 @@ class Budget(ABC):
         return self.max_bytes is None or self.pin_bytes + size <= shares.OWN_PINS * self.max_bytes
 
     def evicts_pins(self) -> bool:
-        """Whether pinned values take over three quarters of a limit, in which case they are evicted before others.
+        """Whether pinned values exceed three quarters of a limit, in which case they are evicted before others.
 
         This node stops pinning at half of a limit, so only the pins of other nodes can cause this.
         """

@@ -71,7 +71,7 @@ class SessionGroups:
         self.used.clear()
 
     def inherit(self, keys: Iterable[Key], *, used: bool) -> None:
-        """Take over the order of another table, whose `keys` come with the most recently used first.
+        """Inherit the order of another table, whose `keys` come with the most recently used first.
 
         Rule: "inherited order" (V3).
         """

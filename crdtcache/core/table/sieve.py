@@ -95,7 +95,7 @@ class Sieve(Lru):
         self._noted += 1
 
     def inherit(self, keys: Iterable[Key], *, used: bool) -> None:
-        """Take over another table's order of use. Mark `keys` as used if `used`, or else as the next to evict.
+        """Inherit another table's order of use. Mark `keys` as used if `used`, or else as the next to evict.
 
         Rule: "inherited order" (V3).
         """

@@ -253,7 +253,7 @@ class Admission:
     def review(self) -> None:
         """Forget the refusals at addresses where no member is expected to answer any more.
 
-        Another cluster may have taken over the address of a former member, or the member has since connected to us.
+        Another cluster may now have the address of a former member, or the member has since connected to us.
         """
         for address in list(self.refused):
             with self._lock:

@@ -23,7 +23,7 @@ def test_a_joiner_becomes_ready_although_steady_writes_outrun_the_log():
     assert run(find("rolling-deploy").draw(837, None)).violation is None
 
 
-@pytest.mark.parametrize("bug", ["r1-any-peer-fills", "r2-one-answer-settles-a-seed", "r4-refusal-ignored"])
+@pytest.mark.parametrize("bug", ["r1-any-peer-fills", "r2-one-answer-covers-a-seed", "r4-refusal-ignored"])
 @pytest.mark.long
 def test_a_broken_rule_is_found(bug):
     with bugs.planted(bug):
