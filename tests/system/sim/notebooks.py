@@ -37,7 +37,7 @@ COVERS = {
     "workers_take_over": "through a takeover",
     "your_topology": "Keys behind",
     "live_cluster": "real nodes",
-    "a_lost_item": "Seed",
+    "a_lost_item": "values on each host",
 }
 """For each notebook, words in the title of the picture that the guide shows."""
 
