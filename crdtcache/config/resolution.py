@@ -190,8 +190,9 @@ def _is_of_one_machine(chosen: Mapping[str, Any]) -> bool:
 def _of_no_url(variable: str, chosen: Mapping[str, Any], given: Mapping[str, Any]) -> Iterator[Slip]:
     if _names_no_place(chosen):
         text = (
-            f"{variable} is not set, so only the processes of this machine can share this cache. In production, "
-            f"export the URL that `crdtcache init` has printed. On a laptop, export {variable}=crdtcache:///PROJECT"
+            f"{variable} is not set, so this cache reaches no other host. In production, export the URL that "
+            f"`crdtcache init` has printed. On a laptop, export {variable}=crdtcache:///PROJECT, so that the "
+            "processes of that project share one cache"
         )
         yield Slip(NO_URL, variable, text)
     elif "listen" not in given and _has_only_an_address(chosen):

@@ -111,7 +111,7 @@ def test_a_refusal_is_raised_by_each_call():
 def test_without_settings_it_shares_with_this_machine_and_says_so_once(caplog):
     crdtcache.connect()["user:42"] = "Ada"
     assert crdtcache.connect(ttl="1h")["user:42"] == "Ada"
-    assert caplog.text.count("only the processes of this machine") == 1
+    assert caplog.text.count("this cache reaches no other host") == 1
 
 
 @pytest.mark.usefixtures("laptop")
