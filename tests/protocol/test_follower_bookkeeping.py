@@ -12,7 +12,7 @@ from crdtcache.followers.protocol import messages
 from crdtcache.followers.protocol.calls import Calls
 from crdtcache.followers.protocol.messages import Broken, Identity, checked_entry
 from sim.engine.manual import FAST
-from tests.protocol.following import cluster
+from tests.protocol.following import WorldWithFollowers, cluster
 
 
 @pytest.fixture
@@ -155,6 +155,49 @@ def test_a_sent_write_from_the_future_is_stamped_again_for_the_next_upstream(wor
     process.attach("a")
     world.run(200)
     assert (world.everywhere("k"), process.refusals) == ([1, 1], [])
+
+
+def test_a_repeated_delete_that_is_stamped_again_removes_no_newer_write():
+    world = WorldWithFollowers("a")
+    world.add("fast", offset_ms=60_000)
+    process = world.follower("fast", offset_ms=60_000)
+    process.delete("k")
+    process.send()
+    process.follower.queue.confirm(1, 1)
+    world.crash("fast")
+    world.put("a", "k", "newer")
+    world.run(100)
+    process.attach("a")
+    world.run(200)
+    assert (world.get("a", "k"), process.refusals) == ("newer", [])
+
+
+@pytest.mark.parametrize(
+    ("change", "shown"),
+    [
+        (lambda world, process: None, "old"),
+        (lambda world, process: world.put("a", "k", "new"), "new"),
+        (lambda world, process: world["a"].operations.clear(world.reading("a")), None),
+        (lambda world, process: process.put("k", "own"), None),
+        (lambda world, process: process.follower.clear(process.now), None),
+    ],
+    ids=["none", "write", "clear", "own write", "own clear"],
+)
+def test_an_answer_that_outlasts_the_lease_shows_with_the_next_one_and_is_current(world, process, change, shown):
+    world.put("a", "k", "old")
+    process.follower.ask("k", process.now)
+    process.send()
+    process.report()
+    change(world, process)
+    for _ in range(2 * FAST.silent_ms // FAST.keepalive_ms):  # its frames arrive, but it gets none
+        process.send()
+        process.report()
+        world.now_ms += FAST.keepalive_ms
+    process.upstream_link.receive(process.down.popleft(), process.now)
+    assert process.held("k") is None
+    process.read()
+    assert process.held("k") == shown
+    assert process.get("k") == world.get("a", "k")
 
 
 def test_it_stops_showing_a_former_value_when_its_upstream_does(world, process):
