@@ -68,6 +68,20 @@ def test_an_old_write_counts_as_lost_only_without_a_disk(settings, is_kept):
         assert sim.call(lambda cache: cache.wait_ready(20) and cache.fetch(KEYS[0]) is not None) is is_kept
 
 
+@pytest.mark.parametrize("is_killed_later", [False, True])
+def test_a_paused_worker_hears_of_a_loss_only_when_its_replica_is_replaced(is_killed_later):
+    with lone_host() as sim:
+        sim.call(write, KEYS[:1])
+        sleep(15)
+        sim.fault("stall", "node-1", 6, process=0)
+        sleep(8)
+        assert sim.call(is_confirmed)
+        if is_killed_later:
+            sim.call(lambda cache: cache.set("late", 1))
+            sim.fault("kill", "node-1", 1, process="replica")
+        assert sim.call(is_confirmed) is not is_killed_later
+
+
 @pytest.mark.slow
 def test_writers_go_on_long_before_a_hanging_disk_counts_as_failing(tmp_path, monkeypatch):
     answers = threading.Event()
