@@ -42,6 +42,7 @@ _STEADY_S: Final = 1.0  # a writer may burst again when it has not waited for th
 _MOST_STEPS: Final = 24  # beyond this, all callers of the process wait
 _STEPS_OF_A_QUEUE: Final = 2 * _BURST_STEPS
 _LOOP_STEPS: Final = 2  # plain calls in an event loop leave the wait to an awaited call for this long
+_SMALL_BYTES: Final = 32_768  # a backlog up to this size crosses even a slow link within the time of a close
 
 
 class _Marker(NamedTuple):
@@ -57,13 +58,18 @@ def _cost_of(pairs: list[tuple[Key, Value]]) -> int:
 class WriteWindow:
     """Counts the writes of one node, and makes their callers wait while too many are on their way.
 
-    `cluster` returns None while the node does not run. `can_wait`: as in `NodeState`.
+    `cluster` returns None while the node does not run. `can_wait`: as in `NodeState`. `backlog_bytes`: as in
+    `UpstreamLookups`.
 
     There is no lock, which a fork or a signal handler could find taken. A race costs at most one more marker.
     """
 
     def __init__(
-        self, waiters: Waiters, cluster: Callable[[], ClusterView | None], can_wait: Callable[[], bool]
+        self,
+        waiters: Waiters,
+        cluster: Callable[[], ClusterView | None],
+        can_wait: Callable[[], bool],
+        backlog_bytes: Callable[[], int],
     ) -> None:
         #: The cost of all writes so far. The `WriteGate` adds to it.
         self.written = 0
@@ -73,6 +79,7 @@ class WriteWindow:
         self._waiters = waiters
         self._cluster = cluster
         self._can_wait = can_wait
+        self._backlog_bytes = backlog_bytes
         self._open: deque[_Marker] = deque()
         self._marked = 0  # the position of the last marker
         self._confirmed = 0
@@ -102,7 +109,7 @@ class WriteWindow:
         self._put_off_at = 0
         self._steady_until_s = self._bulk_until_s = 0.0
         self._has_exit_hook = False
-        not_at_exit(self._at_exit)
+        not_at_exit(self.finish_at_exit)
 
     def parts(self, pairs: list[tuple[Key, Value]], most: int) -> Iterator[list[tuple[Key, Value]]]:
         """Yield `pairs` in parts of up to `most`. The caller writes each, and is then paced."""
@@ -185,7 +192,7 @@ class WriteWindow:
         intake.step()  # sends the request
         if not self._has_exit_hook:
             self._has_exit_hook = True
-            at_exit(self._at_exit)  # it runs before the hooks of the node's start
+            at_exit(self.finish_at_exit)  # it runs before the hooks of the node's start
         return True
 
     def _is_confirmed(self, position: int) -> bool:
@@ -211,11 +218,14 @@ class WriteWindow:
             yield Poll(self._waiters, lambda: self._is_confirmed(goal), inf)
 
     def _may_have_backlog(self) -> bool:
-        """Whether this process has passed a marker, and its replica is away. Markers then end without a reply."""
+        """Whether writes are still on their way to an upstream, or a marker has ended because that is away."""
+        if self._backlog_bytes() > _SMALL_BYTES:
+            return True
         cluster = self._cluster() if self._has_exit_hook else None
         return cluster is not None and cluster.readiness() in (Readiness.RECONNECTING, Readiness.SILENT)
 
-    def _at_exit(self) -> None:
+    def finish_at_exit(self) -> None:
+        """`finish` as an exit hook."""
         with suppress(SystemExit, KeyboardInterrupt):  # the node must still be closed
             if self._can_wait():
                 block(self.finish())

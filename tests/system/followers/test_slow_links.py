@@ -26,7 +26,7 @@ def hosts():
     return Simulation(lambda cache: cache, 2, regions=("eu", "us"), one_copy_per_host="process")
 
 
-def slow_job(sim, work):
+def slow_job(sim, work, bytes_a_second=BYTES_A_SECOND):
     """Begin `work` with a follower of HOST, behind a slow link. The follower is closed afterwards, as at an exit."""
     address = sim.call(lambda cache: cache.status()["address"], at=HOST)
 
@@ -38,7 +38,7 @@ def slow_job(sim, work):
 
     request = sim.request(job, at=FAR)
     sleep(1)
-    sim.fault("throttle", FAR, 200, by=BYTES_A_SECOND)
+    sim.fault("throttle", FAR, 200, by=bytes_a_second)
     return request
 
 
@@ -91,3 +91,22 @@ def test_a_job_ends_if_its_link_carries_nothing():
         began = sim.now
         result_of(request)
         assert sim.now - began < 30
+
+
+def test_the_close_waits_for_one_small_value_on_a_very_slow_link():
+    report = random.Random(0).randbytes(300_000)
+    with hosts() as sim:
+        result_of(slow_job(sim, lambda follower: follower.set("report", report), bytes_a_second=15_000))
+        assert sim.call(lambda cache: cache.fetch("report"), at=HOST) == report
+
+
+@pytest.mark.parametrize("is_deleted", [False, True])
+def test_a_value_that_outlasts_the_lease_is_read_unless_it_was_deleted_meanwhile(is_deleted):
+    report = random.Random(0).randbytes(1_000_000)
+    with hosts() as sim:
+        sim.call(lambda cache: cache.set("report", report), at=HOST)
+        request = slow_job(sim, lambda follower: follower.fetch("report", timeout=25))
+        sleep(5)
+        if is_deleted:
+            sim.call(lambda cache: cache.delete("report"), at=HOST)
+        assert result_of(request) == (None if is_deleted else report)
