@@ -17,13 +17,15 @@ class OwnWrites:
     A node is named by the `id` of its `cache.state.write_ledger`, so that a leftover context keeps no node alive.
     """
 
-    __slots__ = ("_outer", "changes", "has_lost_increment", "heard", "will_send")
+    __slots__ = ("_outer", "changes", "has_lost_increment", "has_removal", "heard", "will_send")
 
     def __init__(self) -> None:
         #: For each node, the number that its ledger has given to the request's last change.
         self.changes: dict[int, int] = {}
         #: Whether an increment of the request may have ended with a replica.
         self.has_lost_increment = False
+        #: Whether the request has deleted, cleared or invalidated anything.
+        self.has_removal = False
         #: The nodes that have made a roll call since the request began (`cache.results_in_transit`).
         self.heard: tuple[int, ...] = ()
         #: Whether the middleware has yet to send and await the writes, before the headers of the response.
@@ -59,6 +61,14 @@ running: Final[set[OwnWrites]] = set()
 
 in_context: Final[ContextVar[OwnWrites | None]] = ContextVar("crdtcache_writes", default=None)
 """It may hold the record of a request that has ended."""
+
+
+def note_removal() -> None:
+    """Note a delete, a clear or an invalidation of the caller's request, also for a middleware further out."""
+    record = in_context.get()
+    while record is not None and not record.has_removal:
+        record.has_removal = True
+        record = record._outer  # noqa: SLF001 - of this module
 
 
 def current() -> OwnWrites | None:

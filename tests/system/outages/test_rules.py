@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+from contextvars import Context
+from functools import partial
 
 import pytest
 import trio
@@ -10,6 +12,7 @@ import trio
 from crdtcache import CounterError, NoAnswer, Node
 from crdtcache.contrib._shared.internals import Internals
 from crdtcache.contrib.middleware import CrdtCacheASGI, CrdtCacheWSGI
+from crdtcache.followers.protocol.upstream import Upstream
 from crdtcache.testing import Simulation, sleep
 from tests.system.outages.states import HOST, host_for
 
@@ -94,6 +97,26 @@ def test_a_request_beside_a_quiet_replica_keeps_the_cache_of_its_worker():
             assert host.call(page) == "text"
             sleep(0.85)
         assert loads == [1]
+
+
+def test_the_question_of_a_request_stands_in_for_a_keepalive(monkeypatch):
+    frames = []
+    receive = Upstream.receive
+
+    def count(upstream, *given):
+        frames.append(1)
+        receive(upstream, *given)
+
+    def serve(cache):
+        for _ in range(200):
+            wsgi_get(cache, "page")
+            sleep(0.04)
+
+    with Simulation(lambda cache: cache, 1, one_copy_per_host="process") as sim:
+        sim.call(lambda cache: cache.set("page", "text") and cache.wait_replicated(to="region"))
+        monkeypatch.setattr(Upstream, "receive", count)
+        sim.call(serve)
+        assert 8 <= len(frames) <= 12  # in 8 s; a question beside each keepalive would make 16
 
 
 def test_a_response_waits_until_the_other_host_shows_its_change():
@@ -211,5 +234,72 @@ def test_pop_deletes_an_evicted_value_in_the_loop_that_runs_the_network():
             assert second.pop("row", None) is None
             assert await second.areplicated(timeout=30)
             assert "row" not in first
+
+    trio.run(main)
+
+
+def is_answered(cache, method, view):
+    try:
+        request(cache, method, view)
+    except NoAnswer:
+        return False
+    return True
+
+
+def test_after_a_long_outage_a_get_fails_only_if_it_has_removed_something():
+    removals = {
+        "delete": lambda cache: cache.delete("admin"),
+        "clear": lambda cache: cache.clear(),
+        "namespace": lambda cache: cache.namespace("admin").clear(),
+        "tag": lambda cache: cache.invalidate_tags("admins"),
+        "function": lambda cache: cache.cached(key="admin")(lambda: 1).invalidate(),
+        "refresh": lambda cache: cache.cached(key="admin")(lambda: 1).refresh(),  # it deletes the former value
+    }
+    stores = {
+        "set": lambda cache: cache.set("page", 1),
+        "set with a tag": lambda cache: cache.set("page", 1, tags=["pages"]),
+        **{name: partial(load, load=lambda: 1) for name, load in LOADS.items() if name != "refresh"},
+    }
+
+    def failing(cache):
+        views = (stores | removals).items()
+        return [name for name, view in views if not is_answered(cache, "GET", partial(view, cache))]
+
+    with host_for("killed") as host:
+        host.killed(23)
+        sleep(21)
+        assert host.call(failing) == [*removals]
+
+
+def test_a_post_that_only_reads_does_not_fail_for_the_write_of_another_request():
+    with host_for("killed") as host:
+        host.killed(23)
+        sleep(21)
+        reader = host.sim.request(lambda cache: is_answered(cache, "POST", lambda: sleep(0.5)), at=HOST, worker=0)
+        sleep(0.1)
+        assert not host.call(lambda cache: is_answered(cache, "POST", lambda: cache.set("row", 1)))
+        host.sim.settle()
+        assert reader.result is True
+
+
+def test_a_post_fails_for_the_write_of_a_thread_that_lacks_its_context():
+    def post(cache):
+        return is_answered(cache, "POST", lambda: Context().run(cache.set, "row", 1))
+
+    with host_for("killed") as host:
+        host.killed(23)
+        sleep(21)
+        assert not host.call(post)
+
+
+def test_a_replica_in_its_first_bootstrap_pops_no_key_that_has_not_arrived():
+    async def main():
+        async with Node(listen="127.0.0.1:0") as first:
+            first.set("token", "Ada")
+            async with Node([first.status()["address"]], listen=None) as second:
+                with pytest.raises(NoAnswer, match="this call cannot wait"):
+                    second.pop("token", None)
+                assert await second.aready(30)
+                assert second.pop("token", None) == "Ada"
 
     trio.run(main)
