@@ -100,6 +100,10 @@ def _post(cache: Any, key: str, method: str = "POST") -> object:
     )
 
 
+def _get_that_deletes(cache: Any, key: str) -> object:
+    return CrdtCacheWSGI(lambda *_: [cache.delete(key)], cache)({"REQUEST_METHOD": "GET", "PATH_INFO": "/"}, None)
+
+
 async def _apost(cache: Any, key: str) -> object:
     sent = []
 
@@ -272,6 +276,7 @@ _VARIANTS = [
     Call("Node", "POST(ASGI)", _apost),
     Call("Node", "POST(Django)", _django_post),
     Call("Node", "GET(WSGI)", lambda it, key: _post(it, key, "GET")),
+    Call("Node", "GET(delete)", _get_that_deletes),
 ]
 
 # These make an object or a name, or belong to a base class of another library. None reads or changes an entry.

@@ -116,7 +116,7 @@ TABLE = [
         },
     ),
     Row(
-        "an adapter's deletes and counts, a GET that has made a change",
+        "an adapter's deletes and counts, a GET that has stored a value",
         20,
         IS_QUEUED,
         {
@@ -134,12 +134,12 @@ TABLE = [
         {"Sessions": "get aget log_in alog_in save asave"},
     ),
     Row(
-        "a log-out, a POST that has made a change",
+        "a log-out, a POST that has made a change, a GET that has deleted",
         20,
         RAISES_AND_IS_QUEUED,
         {
             "Sessions": "log_out alog_out log_out_everywhere alog_out_everywhere",
-            "Node": "POST(WSGI) POST(ASGI) POST(Django)",
+            "Node": "POST(WSGI) POST(ASGI) POST(Django) GET(delete)",
         },
     ),
 ]
