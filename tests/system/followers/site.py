@@ -23,7 +23,7 @@ if sys.argv[2] == "gevent":
     from gevent import monkey
     monkey.patch_all()
 import asyncio, json, logging, select, crdtcache
-from crdtcache.contrib.middleware import CrdtCacheWSGI
+from crdtcache.contrib.middleware import CrdtCacheASGI, CrdtCacheWSGI
 from crdtcache.contrib.sessions import Sessions
 logging.disable(logging.WARNING)
 cache = crdtcache.connect(sys.argv[1], ttl="1h")
@@ -31,6 +31,22 @@ sessions = Sessions(cache)
 app = CrdtCacheWSGI(lambda environ, _: [environ["view"]()])
 def post(view):
     return list(app({"REQUEST_METHOD": "POST", "PATH_INFO": "/", "view": view}, None))[0]
+async def apost(view):
+    async def serve(scope, receive, send):
+        results.append(await view())
+        await send({"type": "http.response.start", "status": 200})
+    results = []
+    await CrdtCacheASGI(serve)({"type": "http", "method": "POST", "path": "/"}, None, lambda _: asyncio.sleep(0))
+    return results[0]
+async def visit_until_away(token, tasks):
+    async def visit(number):
+        visits = 0
+        while not (visits and cache.status()["host"]["neighbour"]):
+            visits += 1
+            await apost(lambda: cache.aset(f"visits:{number}", visits))
+            assert await sessions.aget(token) == {"user": 7}
+        return visits
+    return await asyncio.gather(*map(visit, range(tasks)))
 def takes(name):
     try:
         with cache.lock(name, ttl=20, timeout=10):

@@ -5,12 +5,13 @@ from __future__ import annotations
 import os
 import signal
 import sys
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from tests.system.followers import double_kill
 from tests.system.followers.site import site
-from tests.waiting import eventually
+from tests.waiting import LIMIT_S, eventually
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="it needs several loopback addresses, and /proc")
 
@@ -45,6 +46,26 @@ def test_workers_bridge_a_kill_at_the_neighbour_and_return(concurrency):
         eventually(lambda: worker.is_ready_at_home() and newcomer.is_ready_at_home())
         assert worker(f"[sessions.get({token!r}), cache.get('count')]") == [None, 1]
         assert worker("cache.wait_replicated(to='region', timeout=20).why") == ""
+
+
+@pytest.mark.long
+def test_concurrent_asyncio_requests_cross_a_kill_without_a_failure_or_a_lost_write():
+    with ThreadPoolExecutor(1) as pool, site() as pair:
+        worker = pair.worker(0)
+        other = pair.worker(1)
+        pair.await_ready()
+        token = other("post(lambda: sessions.log_in(7))")
+        serving = pool.submit(worker, f"visit_until_away({token!r}, tasks=20)")
+        eventually(lambda: other("cache.get('visits:19')"))
+
+        successor = pair.kill_and_hold(0)
+        visits = serving.result(LIMIT_S)
+        stored = "[cache.get(f'visits:{number}') for number in range(20)]"
+        assert other(stored) == visits
+
+        os.kill(successor, signal.SIGCONT)
+        eventually(worker.is_ready_at_home)
+        assert worker(stored) == visits
 
 
 @pytest.mark.long
