@@ -1,8 +1,10 @@
-"""Progress counts in bytes: a job behind a slow link loses nothing, and delays nobody. Hosts run in virtual time."""
+"""Progress counts in bytes: a job behind a slow link loses nothing, and delays nobody. Most hosts are simulated."""
 
 from __future__ import annotations
 
 import random
+import subprocess
+import sys
 import time
 
 import pytest
@@ -10,9 +12,18 @@ import pytest
 from crdtcache import Node
 from crdtcache.testing import Simulation, sleep
 from crdtcache.testing.virtual.placement import Placement
+from tests.system.followers.support import address_of, distant
+from tests.waiting import LIMIT_S
 
 HOST, FAR = "eu-1", "us-1"
 BYTES_A_SECOND = 100_000
+JOB = """
+import os, sys, crdtcache
+cache = crdtcache.Node([sys.argv[1]], follow=True, control=False, close_timeout=1).start()
+assert cache.wait_ready(60)
+for number in range(int(sys.argv[2])):
+    cache.set(number, os.urandom(int(sys.argv[3])))
+"""
 
 
 @pytest.fixture(autouse=True)
@@ -59,6 +70,17 @@ def test_the_close_waits_while_bytes_arrive(count, size):
         assert sim.call(lambda cache: {key: cache.fetch(key) for key in values}, at=HOST) == values
 
 
+@pytest.mark.long
+@pytest.mark.parametrize(("count", "size", "bytes_a_second"), [(25, 200_000, 500_000), (1, 400_000, 100_000)])
+def test_a_real_job_has_stored_all_its_values_when_it_exits(count, size, bytes_a_second):
+    with (
+        Node(listen="127.0.0.1:0", control=False) as replica,
+        distant(address_of(replica), 0, 8 * bytes_a_second) as address,
+    ):
+        subprocess.run([sys.executable, "-c", JOB, address, str(count), str(size)], check=True, timeout=LIMIT_S)
+        assert len(replica) == count
+
+
 def test_a_long_value_delays_no_confirmed_delete_and_no_lookup():
     def work(follower):
         assert follower["token"] == "valid"
@@ -94,9 +116,9 @@ def test_a_job_ends_if_its_link_carries_nothing():
 
 
 def test_the_close_waits_for_one_small_value_on_a_very_slow_link():
-    report = random.Random(0).randbytes(300_000)
+    report = random.Random(0).randbytes(450_000)
     with hosts() as sim:
-        result_of(slow_job(sim, lambda follower: follower.set("report", report), bytes_a_second=15_000))
+        result_of(slow_job(sim, lambda follower: follower.set("report", report), bytes_a_second=30_000))
         assert sim.call(lambda cache: cache.fetch("report"), at=HOST) == report
 
 
