@@ -107,6 +107,7 @@ class HostSource(UpstreamFinder):
         if connected and upstream_link.welcomed:
             self._pause_s = FIRST_PAUSE_S
             if not upstream_link.retiring:
+                self._lock.crashed_holder = ""  # a later replica may have the same name
                 self.due_s = inf
                 return None
         if at_s < self.due_s < inf:

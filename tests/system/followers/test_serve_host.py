@@ -18,6 +18,7 @@ from tests.waiting import eventually
 pytestmark = [pytest.mark.skipif(sys.platform != "linux", reason="the tests find replicas in /proc"), pytest.mark.slow]
 
 NOT_IN_FORCE = "' '.join(each['text'] for each in cache.status()['condition_records'] if each['kind'] == 'settings')"
+KILLED = "cache._lifecycle._driver._source._killed_replica()"
 
 
 @contextmanager
@@ -46,7 +47,7 @@ def test_the_replica_returns_to_a_restarted_command_with_all_values(host, end):
     address = f"127.0.0.1:{free_port()}"
     settings = {"listen": address, "path": str(host / "disk"), "one_copy_per_host": "process"}
     with (
-        serve(host, peers=address, maxsize=50, **settings) as first,
+        serve(host, peers=address, maxsize=50, name="unit", **settings) as first,
         Worker(host, address, maxsize=50, **settings) as web,
     ):
         with Worker(host, address, maxsize=50, **settings) as job:
@@ -63,6 +64,7 @@ def test_the_replica_returns_to_a_restarted_command_with_all_values(host, end):
             eventually(lambda: web("cache.status()['disk']") == "saving")
             assert web("sum(cache.fetch(key, 0, timeout=30) for key in range(201))") == 201
             assert web("cache.status()['address']") == address, "a firewall allows only this port"
+            assert not web(KILLED), "a stall of this replica would be reported as the kill of its namesake"
             warning = eventually(lambda: web(NOT_IN_FORCE))
             assert ": maxsize=50 (the host has 70). Those of the host come from `crdtcache serve` (unit)" in warning
             web("cache.close(60)")
