@@ -10,11 +10,13 @@ from typing import Any
 import pytest
 
 from crdtcache import Tuning
-from crdtcache.network.connecting import seed_lookup
 from crdtcache.testing import Simulation
+from crdtcache.testing.virtual import tcp as virtual_tcp
 from crdtcache.testing.virtual.placement import Placement
 from crdtcache.testing.virtual.tcp import Tcp
 from tests.bench.faults.shop import Database, Shop
+
+_NAME = "shop.invalid"
 
 #: The number of hosts in each region.
 WHOLE = {"eu": 4, "us": 4, "ap": 4}
@@ -43,18 +45,23 @@ class Fleet:
         """Run the simulation with a name server and an extra machine, which it does not offer by itself."""
         make_network = Tcp.__init__
         place = Placement._placed
+        resolve = virtual_tcp._resolve
 
         def with_extra_machine(tcp: Tcp, scheduler: Any, machines: list[Any], folder: Any) -> None:
             self._machines = [*machines, scheduler.test.process.machine]
             make_network(tcp, scheduler, self._machines, folder)
 
         def with_name(placement: Placement, arguments: Mapping[str, Any]) -> Mapping[str, Any]:
-            return {**place(placement, arguments), "peers": ["shop.invalid"]}
+            return {**place(placement, arguments), "peers": [_NAME]}
+
+        def with_name_server(real: Any, host: Any, *arguments: Any, **options: Any) -> list[Any]:
+            hosts = [each.ip for each in self._machines[: self._listed]] if host == _NAME else [host]
+            return [answer for each in hosts for answer in resolve(real, each, *arguments, **options)]
 
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(Tcp, "__init__", with_extra_machine)
             patch.setattr(Placement, "_placed", with_name)
-            patch.setattr(seed_lookup, "hosts_of", lambda _: [each.ip for each in self._machines[: self._listed]])
+            patch.setattr(virtual_tcp, "_resolve", with_name_server)
             with self.sim:
                 self.sim._scheduler.after_step = lambda _: None  # record no picture
                 yield
