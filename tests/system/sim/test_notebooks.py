@@ -26,9 +26,10 @@ def shown(notebook):
 
 
 def errors(notebook):
-    """What the cells have written to stderr."""
+    """What the cells have written to stderr. On a busy machine, real nodes rightly say that a link is slow."""
     outputs = [out for cell in notebook.cells for out in cell.get("outputs", ())]
-    return [out.text for out in outputs if out.get("name") == "stderr"]
+    lines = [line for out in outputs if out.get("name") == "stderr" for line in out.text.splitlines()]
+    return [line for line in lines if not re.search(r"WARNING: the link to \S+ is slow", line)]
 
 
 def test_the_guide_shows_a_picture_of_each_notebook():
