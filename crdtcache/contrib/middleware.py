@@ -7,7 +7,7 @@ Django has `crdtcache.contrib.django.CrdtCacheMiddleware`. `ReadYourWritesASGI` 
 for an app that has its own, and `crdtcache.contrib.probe` has the probe alone.
 
 `timeout` limits the wait for other hosts. A worker without its replica waits for that too, for up to 20 seconds of the
-outage. A request with an unsafe method, such as POST, then fails with `NoAnswer` if it has changed the cache.
+outage. A request then fails with `NoAnswer` if it has removed an entry, or is a POST or the like and has made a change.
 """
 
 from __future__ import annotations
