@@ -53,6 +53,17 @@ def test_a_returner_needs_one_repair_and_hardly_more_bytes_than_an_empty_replica
     assert returned <= share * bytes_until_equal(world)
 
 
+def test_a_returner_offers_no_outdated_entries_and_gets_none_twice() -> None:
+    world = parted(World("ab", tuning=replace(QUIET, session_leaves=16)))
+    for number in range(ROWS):
+        world.put("a", number, "n" * 100)
+    before = world["b"].report.stats()
+    world.calm()
+    after = world["b"].report.stats()
+    assert after["entries_sent"] == before["entries_sent"]
+    assert after["entries_received"] == before["entries_received"] + ROWS
+
+
 def test_a_returner_that_has_lost_its_frontiers_does_not_get_all_its_values_again() -> None:
     world = parted(World("ab", tuning=QUIET))
     world["b"].map.context.uncover(world["a"].origin)

@@ -1,18 +1,20 @@
 """Keeps a repair from offering a key twice, by remembering the keys that either side has offered.
 
-Decision: one dict for each group of the digest. Resizing or freeing a dict of a million keys would hold the node's lock
-for about 100 ms.
+Decision: the 64-bit hashes of the keys, packed by the groups of the digest. A replica that catches up remembers nearly
+all its keys, and a dict would take ten times the memory. The digest itself relies on hashes of that size.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Sequence
+from struct import Struct
 
 from crdtcache.core.entry import Key
 from crdtcache.core.table.merkle_digest import GROUP_BITS, Tree
 
 _GROUP_SHIFT = 64 - GROUP_BITS
+_pack = Struct("Q").pack
 
 
 class ExchangedKeys:
@@ -20,25 +22,26 @@ class ExchangedKeys:
 
     def __init__(self, digest: Tree) -> None:
         self._digest = digest
-        self._groups: defaultdict[int, dict[Key, None]] = defaultdict(dict)
+        self._groups: defaultdict[int, bytearray] = defaultdict(bytearray)
 
     def add(self, keys: Sequence[Key]) -> None:
         """Note that the peer has our entries of `keys`, or is about to get them."""
         groups = self._groups
-        for key, place in zip(keys, map(self._digest.keyhash64, keys), strict=True):
-            groups[place >> _GROUP_SHIFT][key] = None
+        for place in self._digest.keyhashes(keys):
+            groups[place >> _GROUP_SHIFT] += _pack(place)
 
     def without(self, keys: list[Key]) -> list[Key]:
         """Those of `keys` that were not added."""
-        groups, place_of = self._groups, self._digest.keyhash64
-        return [key for key in keys if key not in groups.get(place_of(key) >> _GROUP_SHIFT, ())] if groups else keys
+        groups = self._groups
+        if not groups:
+            return keys
+        places = zip(keys, self._digest.keyhashes(keys), strict=True)
+        return [key for key, place in places if _pack(place) not in groups.get(place >> _GROUP_SHIFT, b"")]
 
     def pass_group(self, keys: list[Key]) -> list[Key]:
-        """As `without`, for keys of one group. It forgets them, because a stream passes each key once."""
-        added = self._groups.get(self._digest.keyhash64(keys[0]) >> _GROUP_SHIFT) if keys else None
-        if not added:
+        """As `without`, but faster, for keys of one group."""
+        packed = self._groups.get(self._digest.keyhash64(keys[0]) >> _GROUP_SHIFT) if keys else None
+        if not packed:
             return keys
-        others = [key for key in keys if key not in added]
-        for key in keys:
-            added.pop(key, None)
-        return others
+        added = dict.fromkeys(memoryview(bytes(packed)).cast("Q"))
+        return [key for key, place in zip(keys, self._digest.keyhashes(keys), strict=True) if place not in added]

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from crdtcache.core.entry import DEAD, STATE, Entry, Key, live_entry
-from crdtcache.core.table.merkle_digest import GROUP_BITS, LEAF, MASK, ROOT, Digest, is_node
+from crdtcache.core.table.merkle_digest import BUCKET_SHIFT, GROUP_BITS, GROUPS, LEAF, MASK, ROOT, Digest, is_node
 from tests import strategies as draw
 
 few_keys = st.one_of(st.sampled_from(["a", b"a", ("a",), 1, "1", b"\xffa", "ÿa"]), draw.keys)
@@ -86,6 +86,18 @@ def test_sums_of_branches_add_up_and_differ_only_where_the_maps_do(actions: list
     differ = [node for node in range(16, 32) if a.digest.node(node) != b.digest.node(node)]
     assert differ == ([16 + (a.digest.keyhash64("only here") >> 60)] if a.visible() != b.visible() else [])
     assert a.digest.node(ROOT) == (a.digest.root(), len(a.entries))
+
+
+def test_a_scan_of_leaves_reads_their_group_once_and_counts_all_its_keys() -> None:
+    digested = Digested()
+    digest = digested.digest
+    keys = [key for key in range(100_000) if digest.keyhash64(key) >> 64 - GROUP_BITS == 0]
+    for key in keys:
+        digested.put(key, live_entry(5, 5, 0, "v"))
+    in_odd_leaves = [key for key in keys if digest.keyhash64(key) >> BUCKET_SHIFT & 1]
+    assert 0 < len(in_odd_leaves) < len(keys)
+    assert list(digest.scan(range(LEAF + 1, LEAF + 16, 2))) == [(in_odd_leaves, len(keys))]
+    assert list(digest.scan([GROUPS, GROUPS + 1])) == [(keys, len(keys)), ([], 0)]
 
 
 def test_a_group_lists_exactly_the_keys_that_are_left_while_most_of_it_is_forgotten() -> None:

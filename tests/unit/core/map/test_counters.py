@@ -207,7 +207,8 @@ def test_a_set_that_ends_several_registers_is_reported_once() -> None:
     parts = [(register_key("hits", number), entry) for number, entry in enumerate(world["b"].table.entries.values(), 1)]
     parts += [(register_key("hits", 2), parts[0][1])]
     world.put("a", "hits", 0)
-    assert world["a"]._components.anti_entropy._offers(None, parts, world.reading("a"), None) == ([], ["hits"])
+    outcome = world["a"]._components.anti_entropy._offers(None, parts, world.reading("a"), None)
+    assert (outcome.gone, outcome.newer) == ([], ["hits"])
 
 
 def test_a_number_that_was_set_is_continued() -> None:
