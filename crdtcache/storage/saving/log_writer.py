@@ -85,13 +85,17 @@ class LogWriter:
         return self._compaction is not None or self._is_compaction_due()
 
     def _is_compaction_due(self) -> bool:
-        """While a job fills the cache, the log grows but has little that is outdated. So a compaction waits."""
+        """A compaction waits while a job or a peer fills the cache, because it would double the work of the saves."""
         return self._database.needs_compaction and not self._is_filling
 
     def _note_growth(self, changes: int) -> None:
-        """Note whether a save has many changes, of which nearly all add keys."""
+        """Note whether a save has many changes that nearly all add keys, or has changes from a bulk transfer.
+
+        The caller holds the lock, unless there are no changes.
+        """
         keys = len(self._replica.table.entries)
-        self._is_filling = changes >= _FILLING and keys - self._keys >= _NEW_SHARE * changes
+        adds_keys = changes >= _FILLING and keys - self._keys >= _NEW_SHARE * changes
+        self._is_filling = adds_keys or (changes > 0 and self._replica.persistence.is_catching_up())
         self._keys = keys
 
     def end_part(self) -> None:

@@ -218,6 +218,29 @@ def test_a_compaction_is_spread_over_many_saves_which_take_new_writes_along(tmp_
     assert all(b"write %d." % number in saves[number] for number in range(1, 10))
 
 
+def test_a_compaction_waits_for_the_end_of_a_bulk_transfer(tmp_path, monkeypatch):
+    with Process(tmp_path) as first:
+        first.put(old=1)
+    saves = []
+    save_rows = ChangeLogFile.save
+
+    def write_during_each(database, rows, *more, **named):
+        rows = list(rows)
+        saves.append(b"".join(rows))
+        second.put(latest=len(saves))
+        return save_rows(database, rows, *more, **named)
+
+    second = Process(tmp_path)
+    monkeypatch.setattr(second.replica.persistence, "is_catching_up", lambda: len(saves) < 3)
+    monkeypatch.setattr(ChangeLogFile, "needs_compaction", property(lambda _: 0 < len(saves) < 5))
+    monkeypatch.setattr(ChangeLogFile, "save", write_during_each)
+    with second:
+        second.put(latest=0)
+        while len(saves) < 5:
+            second.saver.wait()
+    assert [b"old" in rows for rows in saves[:5]] == [False] * 4 + [True]
+
+
 @pytest.mark.parametrize(("maxsize", "sizes"), [(40, [5, 500, 500]), (15, [500] * 3), (15, [5] * 3)])
 def test_a_restart_keeps_the_order_of_use(tmp_path, maxsize, sizes):
     by_use = [7 * number % 40 for number in range(40)]
