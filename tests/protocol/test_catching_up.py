@@ -64,6 +64,19 @@ def test_a_returner_offers_no_outdated_entries_and_gets_none_twice() -> None:
     assert after["entries_received"] == before["entries_received"] + ROWS
 
 
+@pytest.mark.parametrize(("writes", "starts"), [(50, True), (1_000, False)], ids=["pulled", "in bulk"])
+def test_only_the_returner_tells_its_disk_that_it_catches_up_and_that_ends(writes: int, starts: bool) -> None:
+    world = parted(World("ab", tuning=replace(QUIET, session_leaves=16)))
+    miss(world, "a", writes)
+    if starts:
+        world["b"].joining.begin()
+    seen: set[str] = set()
+    world.watch = lambda *_: seen.update(name for name in "ab" if world[name].persistence.is_catching_up())
+    world.calm()
+    assert seen == {"b"}
+    assert not world["b"].persistence.is_catching_up()
+
+
 def test_a_returner_that_has_lost_its_frontiers_does_not_get_all_its_values_again() -> None:
     world = parted(World("ab", tuning=QUIET))
     world["b"].map.context.uncover(world["a"].origin)

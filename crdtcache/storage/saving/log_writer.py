@@ -89,7 +89,7 @@ class LogWriter:
         return self._database.needs_compaction and not self._is_filling
 
     def _note_growth(self, changes: int) -> None:
-        """Note whether a save has many changes that nearly all add keys, or has changes from a bulk transfer.
+        """Note whether a save has many changes that nearly all add keys, or has changes that were missed here.
 
         The caller holds the lock, unless there are no changes.
         """
