@@ -72,6 +72,7 @@ class LogWriter:
         self._most_values = 0  # the peak number of live values, which bounds the changes in `_parts`
         self._compaction: Compaction | None = None
         self._keys = 0  # of the table, at the last checkpoint
+        self._caught_up = 0  # the changes that were saved since missed writes began to arrive
         self._is_filling = False
         self._has_changed = False  # since the compaction began
         self._accounted = Accounted(0, (0, 0), 0, [], [])  # of the last checkpoint
@@ -91,11 +92,14 @@ class LogWriter:
     def _note_growth(self, changes: int) -> None:
         """Note whether a save has many changes that nearly all add keys, or has changes that were missed here.
 
-        The caller holds the lock, unless there are no changes.
+        Missed writes change a key once, or twice with its eviction. More changes come from overwrites beside the
+        transfer, which would fill the disk. The caller holds the lock, unless there are no changes.
         """
         keys = len(self._replica.table.entries)
         adds_keys = changes >= _FILLING and keys - self._keys >= _NEW_SHARE * changes
-        self._is_filling = adds_keys or (changes > 0 and self._replica.persistence.is_catching_up())
+        is_catching_up = changes > 0 and self._replica.persistence.is_catching_up()
+        self._caught_up = self._caught_up + changes if is_catching_up else 0
+        self._is_filling = adds_keys or 0 < self._caught_up <= 2 * keys
         self._keys = keys
 
     def end_part(self) -> None:

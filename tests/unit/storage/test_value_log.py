@@ -241,6 +241,31 @@ def test_a_compaction_waits_for_the_end_of_a_bulk_transfer(tmp_path, monkeypatch
     assert [b"old" in rows for rows in saves[:5]] == [False] * 4 + [True]
 
 
+def test_a_bulk_transfer_that_never_ends_does_not_let_overwrites_fill_the_disk(tmp_path, monkeypatch):
+    sizes = []
+    save_rows = ChangeLogFile.save
+
+    def overwrite():
+        process.put(**{f"key {number}": os.urandom(50) for number in range(500)})
+
+    def overwrite_during_each(database, rows, *more, **named):
+        rows = list(rows)
+        sizes.append(database.size)
+        if len(sizes) < 30:
+            overwrite()
+        return save_rows(database, rows, *more, **named)
+
+    process = Process(tmp_path)
+    monkeypatch.setattr(process.replica.persistence, "is_catching_up", lambda: True)
+    monkeypatch.setattr(change_log_file, "_SLACK_BYTES", 0)
+    monkeypatch.setattr(ChangeLogFile, "save", overwrite_during_each)
+    with process:
+        overwrite()
+        for _ in range(30):
+            process.saver.wait()
+    assert sizes[29] < 2 * max(sizes[:10])
+
+
 @pytest.mark.parametrize(("maxsize", "sizes"), [(40, [5, 500, 500]), (15, [500] * 3), (15, [5] * 3)])
 def test_a_restart_keeps_the_order_of_use(tmp_path, maxsize, sizes):
     by_use = [7 * number % 40 for number in range(40)]
