@@ -76,6 +76,22 @@ def test_an_increment_that_only_the_replica_has_had_for_long_is_lost_with_it():
         assert (total(sim), request.result) == (1, False)
 
 
+def test_a_return_to_the_same_replica_confirms_no_increment_that_the_other_host_lacks():
+    def count_and_reconnect(node):
+        node.incr("orders")
+        time.sleep(0.2)
+        connection = assembly_of(node).roles.connection
+        with connection.lock:
+            connection.detach("interrupted")  # as when a signal handler raises
+        time.sleep(0.4)
+        return node.wait_replicated(timeout=0.3).ok
+
+    with Simulation(itself, 2, one_copy_per_host="process") as sim:
+        assert sim.call(count, at=HERE)
+        sim.fault("stall", THERE, 2, process="replica")
+        assert not sim.call(count_and_reconnect, at=HERE)
+
+
 def test_a_crash_fails_no_wait_if_the_other_host_has_the_increments():
     with Simulation(itself, 2, one_copy_per_host="process") as sim:
         unconfirmed = sim.request(count, 6, at=HERE)
