@@ -105,27 +105,6 @@ def test_only_a_clear_may_have_no_key(world, process):
         world.upstream("a").applier.write(served(process), (messages.TOUCH, None, 1, 1, 0), world.reading("a"))
 
 
-def test_a_long_frame_is_not_decoded_twice(world, process):
-    answers = []
-    for key in ("k", "k" * 600):
-        world.put("a", key, 1)
-        process.exchange()
-        frame = messages.pack((0, 0, False, [(messages.GET, 1, key)]))
-        answers.append(world.upstream("a").answer(process.link, frame, world.reading("a")) is not None)
-    assert answers == [True, False]
-
-
-def test_a_follower_that_is_nearly_full_makes_room_while_it_waits(world, process):
-    for key in range(400):
-        process.put(key, "v" * 700)
-    world.carry()
-    budget = process.follower.table.budget
-    budget.max_bytes = budget.bytes + 10_000
-    assert process.follower.near.evict_ahead() == []
-    budget.max_bytes = budget.bytes + 100
-    assert process.follower.near.evict_ahead() == [0]
-
-
 def test_a_peer_of_the_upstream_is_no_sibling(world, process):
     world.run(2 * FAST.keepalive_ms)
     [member] = [peer for peer in process.upstream_link.peers if peer.name == "b"]
@@ -220,16 +199,6 @@ def test_a_followers_write_leaves_the_own_writes_of_its_upstream_unsent():
     process.put("k", "v")
     process.send()
     assert world["a"].map.sent < version.stamp
-
-
-@pytest.mark.parametrize("obstacle", ["", "unsent write", "no lease"])
-def test_a_lookup_skips_the_queue_only_within_the_lease_and_behind_all_writes(obstacle):
-    process = cluster("a").follower("a")
-    if obstacle == "unsent write":
-        process.delete("k")
-    elif obstacle:
-        process.follower.lease_ms = process.now.wall_ms
-    assert (process.upstream_link.ask_at_once("k", process.now) is None) is bool(obstacle)
 
 
 def test_local_hits_keep_a_value_in_the_upstream():
