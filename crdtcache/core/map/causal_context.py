@@ -109,7 +109,7 @@ class Context:
 
     def advance(self, origin: int, to: int) -> None:
         """Raise the frontier of `origin`, and drop the dots that it passes."""
-        if to <= self.reach(origin):
+        if to <= self.frontier.get(origin, self.prune_point):
             return
         self.frontier[origin] = to
         dots = self._dots.get(origin)
