@@ -9,6 +9,7 @@ import argparse
 import multiprocessing
 import os
 import random
+import signal
 import tempfile
 import time
 from collections.abc import Callable, Iterator
@@ -67,8 +68,15 @@ def _write_for(seconds: int, write: Callable[[str], None], rate: float) -> int:
     return count
 
 
+def _end_replicas(folder: Path) -> None:
+    """They would wait for new workers, because this process is the supervisor of the former ones."""
+    for pid in replicas_in(folder):
+        os.kill(pid, signal.SIGTERM)
+    eventually(lambda: not replicas_in(folder), TIMEOUT_S)
+
+
 def _start_workers(stack: ExitStack, folder: Path, hosts: int) -> list[ProcessPoolExecutor]:
-    stack.callback(eventually, lambda: not replicas_in(folder), TIMEOUT_S)
+    stack.callback(_end_replicas, folder)
     context = multiprocessing.get_context("spawn")
     workers = [stack.enter_context(ProcessPoolExecutor(1, context)) for _ in range(hosts)]
     joins = [worker.submit(_join, each) for worker, each in zip(workers, in_production(folder, hosts), strict=True)]
