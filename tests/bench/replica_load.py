@@ -6,53 +6,33 @@ Each host of the production set-up has one worker. The workers share the rate, a
 from __future__ import annotations
 
 import argparse
-import multiprocessing
-import os
 import random
-import signal
 import tempfile
 import time
 from collections.abc import Callable, Iterator
-from concurrent.futures import ProcessPoolExecutor
 from contextlib import ExitStack
-from functools import cache
 from pathlib import Path
 
-import crdtcache
 from tests.bench.processes import TIMEOUT_S
-from tests.bench.service.deployment import cpu_s_of, in_production
+from tests.bench.production_workers import node, start_workers
+from tests.bench.service.deployment import cpu_s_of
 from tests.system.followers.support import replicas_in
-from tests.waiting import eventually
 
 _KEYS = 10_000
 _TEXT = "x" * 1_000
 
 
-@cache
-def _node() -> crdtcache.Node:
-    return crdtcache.connect(ttl="1h")
-
-
 def _set(key: str) -> None:
-    _node().set(key, _TEXT)
+    node().set(key, _TEXT)
 
 
 def _confirmed_delete(key: str) -> None:
-    _node().delete(key)
-    if not _node().wait_replicated(to="region", timeout=TIMEOUT_S):
+    node().delete(key)
+    if not node().wait_replicated(to="region", timeout=TIMEOUT_S):
         raise TimeoutError("the region has not confirmed a delete")
 
 
 _WRITES = {"`set` of 1 kB": _set, "confirmed `delete`": _confirmed_delete}
-
-
-def _join(variables: dict[str, str]) -> bool:
-    os.environ.update(variables)
-    return bool(_node().wait_ready(TIMEOUT_S))
-
-
-def _leave() -> None:
-    _node().close()
 
 
 def _write_for(seconds: int, write: Callable[[str], None], rate: float) -> int:
@@ -68,30 +48,11 @@ def _write_for(seconds: int, write: Callable[[str], None], rate: float) -> int:
     return count
 
 
-def _end_replicas(folder: Path) -> None:
-    """They would wait for new workers, because this process is the supervisor of the former ones."""
-    for pid in replicas_in(folder):
-        os.kill(pid, signal.SIGTERM)
-    eventually(lambda: not replicas_in(folder), TIMEOUT_S)
-
-
-def _start_workers(stack: ExitStack, folder: Path, hosts: int) -> list[ProcessPoolExecutor]:
-    stack.callback(_end_replicas, folder)
-    context = multiprocessing.get_context("spawn")
-    workers = [stack.enter_context(ProcessPoolExecutor(1, context)) for _ in range(hosts)]
-    joins = [worker.submit(_join, each) for worker, each in zip(workers, in_production(folder, hosts), strict=True)]
-    if not all(join.result() for join in joins):
-        raise SystemExit("the hosts have not become ready")
-    for worker in workers:
-        stack.callback(worker.submit, _leave)
-    return workers
-
-
 def measure(hosts: int, rates: list[int], seconds: int) -> Iterator[str]:
     """The rows of the table."""
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        workers = _start_workers(stack, folder, hosts)
+        workers = start_workers(stack, folder, hosts)
         replicas = replicas_in(folder)
 
         def cell(write: Callable[[str], None], rate: int) -> str:
