@@ -9,6 +9,7 @@ import threading
 import pytest
 
 from crdtcache import Node
+from crdtcache.process.request_scope import RequestScope
 from tests.extras import needed
 from tests.system.transactions.test_attach import Post, User, attach, change, copied, engine, orm, sa
 from tests.system.transactions.test_attach_compared import contrib, posting
@@ -38,6 +39,12 @@ def test_only_a_request_that_may_write_queries(site, options):
         is_cached = name.startswith(("GET", "job")) or name in cannot_query
         assert outcome == ([CACHED, False] if is_cached else [CURRENT, True]), name
     assert log.count("attach() has returned cached values") == bool(cannot_query)
+
+
+@pytest.fixture(autouse=True)
+def _no_cached_pages(monkeypatch):
+    """Once any test has cached a page, a request would distrust the values of `put`, whose tags are unknown."""
+    monkeypatch.setattr(RequestScope, "notes_results", False)
 
 
 @pytest.fixture
