@@ -56,6 +56,18 @@ def is_alive(process: ProcessId) -> bool:
     return _find(process[0]) == process
 
 
+def pid_namespace() -> int:
+    """A number for the PID namespace of this process, or 0 if the system does not report it."""
+    with suppress(OSError):
+        return Path("/proc/self/ns/pid").stat().st_ino
+    return 0
+
+
+def is_in_own_namespace(process: ProcessId, namespace: int) -> bool:
+    """Whether `process` is or was in this PID namespace. If its `namespace` is 0, only a living one is recognized."""
+    return (namespace != 0 and namespace == pid_namespace()) or is_alive(process)
+
+
 def is_stopped(pid: int) -> bool:
     """Whether a signal has stopped the process. False if the system does not report it."""
     with suppress(OSError, IndexError):
