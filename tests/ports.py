@@ -15,7 +15,9 @@ from contextlib import suppress
 from functools import cache
 
 _BLOCK = 400
-_FIRSTS = range(10_000, 32_768 - _BLOCK, _BLOCK)  # Linux picks from 32768 on, macOS and Windows from 49152
+_POOL = 32_768  # Linux picks from here on, macOS and Windows from 49152
+# A URL without hosts has a port from 27100 to 27999.
+_FIRSTS = [first for first in range(10_000, _POOL - _BLOCK, _BLOCK) if not 27_100 - _BLOCK < first < 28_000]
 
 
 def free_port() -> int:
