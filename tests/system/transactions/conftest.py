@@ -30,7 +30,8 @@ def postgres():
             subprocess.run(command, user=user, cwd=folder, check=True, stdout=subprocess.DEVNULL, timeout=120)
 
         run("initdb", "--no-sync", "--auth=trust", "--username=postgres", "--encoding=UTF8", "--locale=C")
-        run("pg_ctl", "start", "-l", f"{folder}/log", "-o", f"-k {folder} -c listen_addresses= -c fsync=off")
+        options = f"-k {folder} -c listen_addresses= -c fsync=off -c autovacuum=off"  # a vacuum takes locks
+        run("pg_ctl", "start", "-l", f"{folder}/log", "-o", options)
         try:
             yield folder
         finally:
