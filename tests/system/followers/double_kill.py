@@ -38,6 +38,7 @@ def undone_deletes(pair: Site, number: int) -> set[str]:
     deleter("post(lambda: cache.set('later', 1))")
     time.sleep(_PAUSES_S[number % len(_PAUSES_S)])
     former = [pair.replica(0), pair.replica(1)]
+    assert all(former), "the pid 0 would kill the whole process group"
     for pid in former:
         os.kill(pid, signal.SIGKILL)
 

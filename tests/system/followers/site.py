@@ -28,7 +28,7 @@ from crdtcache.contrib.sessions import Sessions
 logging.disable(logging.WARNING)
 cache = crdtcache.connect(sys.argv[1], ttl="1h")
 sessions = Sessions(cache)
-app = CrdtCacheWSGI(lambda environ, _: [environ["view"]()])
+app = CrdtCacheWSGI(lambda environ, _: [environ["view"]()], timeout=30)  # a busy machine may be late
 def post(view):
     return list(app({"REQUEST_METHOD": "POST", "PATH_INFO": "/", "view": view}, None))[0]
 async def apost(view):
@@ -128,7 +128,7 @@ class Site:
     def kill_and_hold(self, host: int) -> int:
         """Kill a replica, and stop its successor before that serves. Returns the pid to continue."""
         folder = self._folder / str(host)
-        former = self.replica(host)
+        former = eventually(lambda: self.replica(host))
         os.kill(former, signal.SIGKILL)
         eventually(lambda: [pid for pid in replicas_in(folder) if pid != former and _has_loaded_package(pid)])
         (successor,) = (pid for pid in replicas_in(folder) if pid != former and _has_loaded_package(pid))

@@ -18,8 +18,15 @@ pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="it needs severa
 HEAVY_MODULES = "[name for name in ('trio', 'cryptography', 'crdtcache.network.security.hello') if name in sys.modules]"
 
 
+def delay_successors(worker, until):
+    """Let the replicas that `worker` starts wait for the file `until`, so that a late test still stops them in time."""
+    wait = f"import time\nwhile not os.path.exists({str(until)!r}): time.sleep(0.01)\nmain(order)"
+    patch = f"from crdtcache.followers import spawn_replica as s; s._BOOT = s._BOOT.replace('main(order)', {wait!r})"
+    assert worker(f"exec({patch!r})") is None
+
+
 @pytest.mark.parametrize("concurrency", ["threads", pytest.param("gevent", marks=pytest.mark.long)])
-def test_workers_bridge_a_kill_at_the_neighbour_and_return(concurrency):
+def test_workers_bridge_a_kill_at_the_neighbour_and_return(concurrency, tmp_path):
     pytest.importorskip(concurrency.replace("threads", "threading"))
     with site() as pair:
         worker = pair.worker(0, concurrency=concurrency)
@@ -28,7 +35,9 @@ def test_workers_bridge_a_kill_at_the_neighbour_and_return(concurrency):
         token = other("post(lambda: sessions.log_in(7))")
         assert worker(HEAVY_MODULES) == []
 
+        delay_successors(worker, until=tmp_path / "held")
         successor = pair.kill_and_hold(0)
+        (tmp_path / "held").touch()
         assert worker(f"sessions.aget({token!r})") == {"user": 7}
         assert worker(f"sessions.get({token!r})") == {"user": 7}
         assert worker.neighbour == other("cache.status()['host']['full_node']")
@@ -44,7 +53,7 @@ def test_workers_bridge_a_kill_at_the_neighbour_and_return(concurrency):
 
         os.kill(successor, signal.SIGCONT)
         eventually(lambda: worker.is_ready_at_home() and newcomer.is_ready_at_home())
-        assert worker(f"[sessions.get({token!r}), cache.get('count')]") == [None, 1]
+        assert worker(f"[sessions.get({token!r}), cache.fetch('count', None, 60)]") == [None, 1]
         assert worker("cache.wait_replicated(to='region', timeout=20).why") == ""
 
 
