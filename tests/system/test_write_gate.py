@@ -13,6 +13,8 @@ from crdtcache.cache.state.write_window import WRITE_COST
 from crdtcache.contrib.sessions import Sessions
 from crdtcache.core.clock import NEVER
 from crdtcache.followers.protocol import near_cache
+from tests.backends import LONG_LEASE, await_late_answers
+from tests.ports import free_port
 from tests.system.followers.support import address_of
 from tests.system.server.support import Peer, port_of
 from tests.waiting import LIMIT_S, eventually
@@ -125,12 +127,14 @@ class Watch:
 
 
 @pytest.fixture(params=["worker", "replica"])
-def cache(request):
-    with Node(listen=ANY, resp=ANY, control=False) as replica:
+def cache(request, monkeypatch):
+    await_late_answers(monkeypatch)
+    settings = {"resp": ANY, "tuning": LONG_LEASE, "control": False}
+    with Node(listen=ANY, **settings) as replica:
         if request.param == "replica":
             yield replica
             return
-        with Node(follow=True, peers=[address_of(replica)], resp=ANY, control=False) as worker:
+        with Node(follow=True, peers=[address_of(replica)], **settings) as worker:
             assert worker.wait_ready(LIMIT_S)
             yield worker
 
@@ -175,7 +179,7 @@ def full(monkeypatch):
     """A worker that has lost its replica, and has written until it was refused."""
     monkeypatch.setattr(near_cache, "_NEAR_BYTES", 100_000)
     monkeypatch.setattr("crdtcache.timeouts.TIMEOUTS.full_queue_s", 0.0)
-    with Node(listen=ANY, control=False) as replica:
+    with Node(listen=f"127.0.0.1:{free_port()}", control=False) as replica:  # the worker goes on calling that port
         worker = Node(follow=True, peers=[address_of(replica)], max_bytes=100_000, control=False).start()
         assert worker.wait_ready(LIMIT_S)
     try:

@@ -9,13 +9,13 @@ import socket
 import subprocess
 import sys
 import tempfile
-import time
 from contextlib import contextmanager
 
 import pytest
 
 from crdtcache.cli import commands
 from crdtcache.network.control_client import ask, choose
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.skipif(not hasattr(socket, "AF_UNIX"), reason="no Unix sockets here")
 
@@ -136,15 +136,11 @@ def test_a_command_reaches_only_nodes_of_the_cluster_that_it_names(run):
 def test_two_served_nodes_share_a_key_and_readiness_is_an_exit_code(run):
     with served("a") as first:
         with served("b", CRDTCACHE_PEERS=first.banner.split(" at ")[1].strip()):
-            end = time.monotonic() + 10
-            while run("status", "--node", "b")[0]:
-                assert time.monotonic() < end
+            eventually(lambda: run("status", "--node", "b")[0] == 0)
             run("set", "k", "v", "--node", "a")
-            while run("get", "k", "--node", "b")[0]:
-                assert time.monotonic() < end
-            assert "this host, 2 replicas" in run("status", "--node", "a")[1]
-        while "  a  this host\n" not in run("status")[1]:  # b has left, so it is not missing
-            assert time.monotonic() < end
+            eventually(lambda: run("get", "k", "--node", "b")[0] == 0)
+            eventually(lambda: "this host, 2 replicas" in run("status", "--node", "a")[1])
+        eventually(lambda: "  a  this host\n" in run("status")[1])  # b has left, so it is not missing
     with served("c", "--peers", "127.0.0.2:1"):
         status, said, _ = run("status")
         assert status == 1

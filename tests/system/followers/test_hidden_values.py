@@ -16,6 +16,11 @@ from tests.system.followers.support import Worker, eventually, replicas_in
 pytestmark = [pytest.mark.skipif(sys.platform != "linux", reason="the tests find replicas in /proc"), pytest.mark.slow]
 
 _LINK = "cache._assembly.roles.connection.upstream_link"
+_LONG_TIMEOUTS = """
+from crdtcache.timeouts import TIMEOUTS
+TIMEOUTS.successor_s = TIMEOUTS.reconnect_s = TIMEOUTS.answer_s = 60
+TIMEOUTS.upstream_ns = 60 * 10**9
+"""
 
 
 @pytest.fixture
@@ -52,6 +57,6 @@ def test_a_deleted_value_does_not_return_from_the_disk_or_a_queue(successor):
 @pytest.mark.parametrize(("call", "left"), [("get_or_set", "old"), ("pop", None)])
 def test_a_call_that_outwaits_the_successor_finds_the_value(successor, call, left):
     worker, thaw = successor
-    worker("exec('from crdtcache.timeouts import TIMEOUTS; TIMEOUTS.successor_s = 60')")
+    assert worker(f"exec({_LONG_TIMEOUTS!r})") is None
     threading.Timer(0.2, thaw).start()
     assert worker(f"[cache.{call}('kept', 'new'), cache.get('kept')]") == ["old", left]

@@ -8,7 +8,7 @@ from collections import Counter, namedtuple
 
 import pytest
 
-from crdtcache import Node
+from crdtcache import Node, Tuning
 from crdtcache.cache.state.node_state import NodeState
 from crdtcache.cache.writing import Writer
 from crdtcache.followers.protocol import follower
@@ -40,7 +40,8 @@ def cache(request, host, monkeypatch, long_timeouts):
     monkeypatch.setattr("tempfile.tempdir", str(host))
     monkeypatch.setenv("TMPDIR", str(host))
     sharing = "process" if request.param == "worker" else False
-    with Node(listen="127.0.0.1:0", one_copy_per_host=sharing, control=False) as node:
+    long_lease = Tuning(silent_ms=60_000, keepalive_ms=20_000)  # a worker without a lease would store no result
+    with Node(listen="127.0.0.1:0", one_copy_per_host=sharing, tuning=long_lease, control=False) as node:
         assert node.wait_ready(LIMIT_S)
         yield node
 

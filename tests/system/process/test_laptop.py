@@ -17,7 +17,9 @@ from tests.waiting import eventually
 
 SHARED = """
 import os, crdtcache
+from crdtcache.timeouts import TIMEOUTS
 
+TIMEOUTS.upstream_ns = TIMEOUTS.upstream_in_loop_ns = 60 * 10**9  # on a busy machine, a late answer would be a miss
 cache = crdtcache.connect()
 
 def visit():
