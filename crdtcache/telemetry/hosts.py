@@ -92,8 +92,24 @@ def _own_replica(status: _Json, members: Sequence[_Json]) -> _Json | None:
     host = status["host"] or {}
     if not status["settings"]["one_copy_per_host"] or status["settings"].get("follow"):
         return None
-    absent = {"name": status["name"], "region": status["region"], "origin": "", "address": ""}
-    return next((each for each in members if each["name"] == host.get("full_node") != host.get("neighbour")), absent)
+    own_replicas = (each for each in members if each["name"] == host.get("full_node") != host.get("neighbour"))
+    return next(own_replicas, None) or _absent_replica(status, members, host.get("neighbour"))
+
+
+def _absent_replica(worker: _Json, members: Sequence[_Json], neighbour: str | None) -> _Json:
+    """Stands for the replica that `worker` lacks.
+
+    A neighbour still lists the former replica, which would look like another host. So this one takes its place, if the
+    host name tells the two hosts apart.
+    """
+    absent = {"name": worker["name"], "region": worker["region"], "origin": "", "address": "", "is_absent": True}
+    host_name = _short_name(worker["name"])
+    if not neighbour or _short_name(neighbour) == host_name:
+        return absent
+    for member in members:
+        if _short_name(member["name"]) == host_name and member["region"] == worker["region"]:
+            return {**absent, "origin": member["origin"], "address": member["address"]}
+    return absent
 
 
 def _guessed_seeds(status: _Json, members: Sequence[_Json]) -> list[Seed]:
@@ -194,10 +210,11 @@ def _host(site: _Site, labels: Mapping[str, str], own: _Json | None, limits: Map
     running = [member["name"] for member in site.members if _state(member) in REACHED]
     host = HostStatus(name=name, region=None, state="", lag_ms=None, silent_ms=None, replicas=running, max_bytes=None)
     if site.is_own and own is not None:
-        host["name"] = name or (_short_name(own["name"]) if own["origin"] else socket.gethostname())
+        is_absent = "is_absent" in own
+        host["name"] = name or (socket.gethostname() if is_absent else _short_name(own["name"]))
         host["region"] = own["region"]
         host["state"] = THIS_HOST
-        host["replicas"] = [own["name"]] * bool(own["origin"]) + running
+        host["replicas"] = running if is_absent else [own["name"], *running]
     elif site.members:
         best = min(site.members, key=lambda each: (_OF_MEMBERS.index(_state(each)), -each["generation"]))
         is_forgotten = seed is not None and seed["state"] == "forgotten" and not running

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from crdtcache.cli.output import overview_lines
 from crdtcache.cli.settings_table import settings_lines
 from crdtcache.core.clock import NEVER
@@ -155,6 +157,26 @@ def test_a_worker_at_a_neighbour_is_named_with_that_host():
     status["peers"] = [neighbour]
     status["hosts"] = hosts_of(status)
     assert "1 worker here follows the replica of vm-2" in overview_lines([status])
+
+
+@pytest.mark.parametrize("given", [["eu1:7000", "vm-2:7000"], ["10.0.0.1:7000", "10.0.0.2:7000"]])
+@pytest.mark.parametrize("standing", ["alive", "down", "left"])
+def test_a_worker_at_a_neighbour_does_not_take_its_killed_replica_for_another_host(given, standing):
+    neighbour = member(2, "10.0.0.2:7000")
+    killed = member(1, "10.0.0.1:7000", standing=standing, name=OWN, connected=False)
+    status = worker(2, host={"neighbour": neighbour["name"], "full_node": neighbour["name"]}, given=given)
+    status |= {"name": "eu1-gunicorn-aaaaaa-2", "peers": [neighbour, killed]}
+    own, other = (each.removesuffix(":7000") for each in given)
+    assert states(status) == [(own, "eu", "this host"), (other, "eu", "connected")]
+    assert hosts_of(status)[0]["replicas"] == []
+
+
+def test_a_worker_claims_no_replica_by_a_host_name_that_its_neighbour_has_too():
+    neighbour = member(2, "10.0.0.2:7000", name=OWN)
+    third = member(3, "10.0.0.3:7000", name="eu1-gunicorn-cccccc-replica-dddddd-3")
+    status = worker(2, host={"neighbour": OWN, "full_node": OWN})
+    status |= {"name": "eu1-gunicorn-eeeeee-2", "peers": [neighbour, third]}
+    assert [state for _, _, state in states(status)] == ["this host", "connected", "connected"]
 
 
 def test_the_settings_of_a_host_are_one_table_in_units_with_the_defaults_last():
