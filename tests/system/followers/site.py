@@ -36,7 +36,8 @@ async def apost(view):
         results.append(await view())
         await send({"type": "http.response.start", "status": 200})
     results = []
-    await CrdtCacheASGI(serve)({"type": "http", "method": "POST", "path": "/"}, None, lambda _: asyncio.sleep(0))
+    scope = {"type": "http", "method": "POST", "path": "/"}
+    await CrdtCacheASGI(serve, timeout=30)(scope, None, lambda _: asyncio.sleep(0))
     return results[0]
 async def visit_until_away(token, tasks):
     async def visit(number):

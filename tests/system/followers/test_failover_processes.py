@@ -58,16 +58,18 @@ def test_workers_bridge_a_kill_at_the_neighbour_and_return(concurrency, tmp_path
 
 
 @pytest.mark.long
-def test_concurrent_asyncio_requests_cross_a_kill_without_a_failure_or_a_lost_write():
+def test_concurrent_asyncio_requests_cross_a_kill_without_a_failure_or_a_lost_write(tmp_path):
     with ThreadPoolExecutor(1) as pool, site() as pair:
         worker = pair.worker(0)
         other = pair.worker(1)
         pair.await_ready()
         token = other("post(lambda: sessions.log_in(7))")
+        delay_successors(worker, until=tmp_path / "held")
         serving = pool.submit(worker, f"visit_until_away({token!r}, tasks=20)")
         eventually(lambda: other("cache.get('visits:19')"))
 
         successor = pair.kill_and_hold(0)
+        (tmp_path / "held").touch()
         visits = serving.result(LIMIT_S)
         stored = "[cache.get(f'visits:{number}') for number in range(20)]"
         assert other(stored) == visits
