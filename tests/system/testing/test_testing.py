@@ -148,6 +148,14 @@ def test_a_tick_closes_no_link_that_has_a_frame_in_flight():
         assert [node.stats()["frames_old"] for node in cluster] == [0, 0]
 
 
+def test_a_key_that_a_tick_has_expired_is_free_at_once():
+    """A tick looks like a pause. An `add` that noticed it only after its write would lose."""
+    with LocalCluster(2) as cluster:
+        for turn in range(10):
+            assert cluster[0].add("job", turn, ttl=60, confirm="region", timeout=30)
+            cluster.clock.tick(61)
+
+
 def test_a_node_that_was_closed_comes_back_and_is_sent_what_it_missed():
     with LocalCluster(3) as cluster:
         cluster[2].close()
