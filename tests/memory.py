@@ -81,7 +81,8 @@ class VirtualClock(trio.abc.Clock):
     def exact(self) -> Iterator[None]:
         """Only `advance` moves the clock in this block, so nothing in it may wait.
 
-        Otherwise a call that merely reads the time counts as a poll, and moves the clock by up to 10 ms.
+        Otherwise a call that merely reads the time counts as a poll, and moves the clock by up to 10 ms. A thread that
+        an earlier test has left may make such a call at any moment. So use this block to assert that a time is exact.
         """
         self._is_paced = False
         try:

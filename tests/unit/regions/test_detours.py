@@ -32,13 +32,14 @@ def test_a_write_takes_the_shortest_detour_and_reaches_each_node_once(cluster):
     cluster.cut("eu", "ap")
     cluster.advance("1s")
     before = [received(node) for node in cluster]
-    for number in range(5):
-        eu[number] = "on"
-        cluster.advance("79ms")
-        assert not any(number in node for node in ap)
-        cluster.advance("2ms")
-        assert all(node[number] == "on" for node in ap)
-        cluster.advance("1s")
+    with cluster.clock.exact():
+        for number in range(5):
+            eu[number] = "on"
+            cluster.advance("79ms")
+            assert not any(number in node for node in ap)
+            cluster.advance("2ms")
+            assert all(node[number] == "on" for node in ap)
+            cluster.advance("1s")
     assert [received(node) - count for node, count in zip(cluster, before, strict=True)] == [0, *[5] * 7]
 
 

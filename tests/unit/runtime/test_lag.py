@@ -25,13 +25,13 @@ def test_a_backlog_is_a_condition_on_both_sides_until_it_ends(cluster, monkeypat
     eu, ap = cluster
     with cluster.clock.exact():  # the write window reads the time
         eu.update({number: os.urandom(3_000) for number in range(400)})
-    cluster.advance("9s")
-    assert eu.status()["conditions"] == ap.status()["conditions"] == []
-    cluster.advance("3s")
-    [sending], [receiving] = eu.status()["conditions"], ap.status()["conditions"]
-    assert sending == f"writes for {ap.name} in ap wait to be sent, the oldest for 12 s"
-    assert receiving.startswith(f"writes of {eu.name} in eu arrive late: this node is 1")
-    assert f'crdtcache_send_lag_seconds{{node="{eu.name}",region="ap"}} 12\n' in exposition([eu.status()])
+        cluster.advance("9s")
+        assert eu.status()["conditions"] == ap.status()["conditions"] == []
+        cluster.advance("3s")
+        [sending], [receiving] = eu.status()["conditions"], ap.status()["conditions"]
+        assert sending == f"writes for {ap.name} in ap wait to be sent, the oldest for 12 s"
+        assert receiving.startswith(f"writes of {eu.name} in eu arrive late: this node is 1")
+        assert f'crdtcache_send_lag_seconds{{node="{eu.name}",region="ap"}} 12\n' in exposition([eu.status()])
     assert ap.status()["regions"]["eu"]["lag_ms"] > 10_000
     assert ap.status()["ready"]
     assert eu.peers[0].send_lag_ms == eu.status()["peers"][0]["send_lag_ms"] > 10_000

@@ -18,7 +18,7 @@ def linked(cluster):
 
 
 def test_a_write_arrives_after_exactly_the_latency():
-    with MemoryCluster(2, regions=["eu", "us"]) as cluster:
+    with MemoryCluster(2, regions=["eu", "us"]) as cluster, cluster.clock.exact():
         eu, us = cluster
         cluster.latency("80ms")
         eu["a"] = 1
@@ -33,18 +33,19 @@ def test_the_clock_stands_still_between_statements_and_all_timers_follow_it():
         one, other = cluster
         expired = []
         other.on("expired", call=lambda event: expired.append(event.key))
-        one["a"] = 1
-        cluster.advance()
-        assert one.ttl("a") == other.ttl("a") == 30
-        cluster.advance(29)
-        assert (other.ttl("a"), linked(cluster)) == (1, [1, 1])
+        with cluster.clock.exact():
+            one["a"] = 1
+            cluster.advance()
+            assert one.ttl("a") == other.ttl("a") == 30
+            cluster.advance(29)
+            assert (other.ttl("a"), linked(cluster)) == (1, [1, 1])
         cluster.advance(2)
         assert other.wait_handled()
         assert expired == ["a"]
 
 
 def test_no_time_passes_while_a_node_cannot_run():
-    with MemoryCluster(2) as cluster:
+    with MemoryCluster(2) as cluster, cluster.clock.exact():
         before = cluster.clock.reading()
         advancing = threading.Thread(target=cluster.advance, args=(10,))
         with cluster[0]._assembly.state.lock:
