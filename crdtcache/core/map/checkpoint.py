@@ -14,10 +14,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from itertools import compress
 from typing import NamedTuple
 
 from crdtcache.core.clock import Reading, stamp_ms
-from crdtcache.core.entry import DEAD, ORIGIN, STAMP, STATE, VALUE, Entry, Key
+from crdtcache.core.entry import DEAD, ORIGIN, STAMP, STATE, VALUE, Entry, Key, is_session
 from crdtcache.core.map.bulk import ReadValues, fill_ghosts, take_ghosts, take_new
 from crdtcache.core.map.change_journal import Journal
 from crdtcache.core.map.entry_columns import EntryColumns
@@ -128,6 +129,14 @@ def restore_values(lwwmap: LWWMap, read: ReadValues, reading: Reading) -> bool:
                 has_room = True
                 take_back(lwwmap, key, entry, reading, is_use=False)
     return has_room
+
+
+def note_returned_sessions(lwwmap: LWWMap, read: ReadValues) -> None:
+    """Save the sessions among `read` again. By their last rows, the next restart would take them for evicted."""
+    unsaved = lwwmap.journal.unsaved
+    if unsaved is not None:
+        sessions = compress(read.keys, map(is_session, read.ghosts))
+        unsaved |= {key: lwwmap.table.entries.get(key) for key in sessions}
 
 
 @contextmanager

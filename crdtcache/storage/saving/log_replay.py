@@ -4,8 +4,8 @@
 2. A pass forwards restores those changes. So outdated ones never reach the map, and no copy of all entries is made.
 3. The recent values return to memory, the latest first, as far as they fit.
 
-Only a session's way between memory and disk is logged. Of the other values, those count as recent that the log names
-last, as written or as used.
+The way of an ordinary value between memory and disk is not logged. Recent are those that the log names last, as written
+or as used.
 """
 
 from __future__ import annotations
@@ -42,8 +42,8 @@ _LEAST_BYTES: Final = 200  # about the memory of the smallest value, with its ke
 def _is_in_both_logs(key: Key, entry: Entry, values: ValueLog) -> bool:
     """Whether a value of the change log may have been evicted without a later row, as after an upgrade from 0.7.0.
 
-    The eviction of a session has a row. So a session was in memory, even if the value log has it too: because it was
-    read back, or was saved between its write and its flag, as always with `durability="safe"`.
+    The eviction of a session has a row, so its copy in the value log proves nothing. A session has such a copy if it
+    was read back, or if a checkpoint came between its write and its flag, as with `durability="safe"`.
     """
     return entry[STATE] == LIVE and not (is_pinned(entry) or is_session(entry)) and values.has(key, entry)
 

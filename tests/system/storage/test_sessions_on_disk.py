@@ -29,6 +29,11 @@ class Shop:
     def in_memory(self, tokens):
         return [token for token in tokens if self.node.peek(f"session:{token}") is not None]
 
+    def make_room(self, tokens):
+        for token in tokens:
+            self.sessions.log_out(token)
+        self.node.delete_many([key for key in self.node if key.startswith("page:")])
+
     def crawl(self, seconds):
         for _ in range(seconds):
             self.node.set_many({f"page:{time.time()}:{number}": "text" * 100 for number in range(100)})
@@ -69,6 +74,21 @@ def test_a_session_that_was_evicted_and_read_back_returns_to_memory():
         sim.call(Shop.crawl, 5)
         restart(sim, "crash")
         assert sim.call(Shop.in_memory, [first]) == [first]
+
+
+def test_sessions_that_one_restart_has_read_back_return_after_the_next():
+    with Simulation(Shop, 1, path="cache", maxsize=40) as sim:
+        idle = sim.call(Shop.log_in, 2)
+        restart(sim, "deploy")  # the order of use now names them
+        flood = sim.call(Shop.log_in, 25)
+        sim.call(Shop.crawl, 1)
+        assert sim.call(Shop.in_memory, idle) == []
+        sim.call(Shop.make_room, flood)
+        restart(sim, "crash")
+        assert sim.call(Shop.in_memory, idle) == idle
+        sim.call(Shop.crawl, 3)
+        restart(sim, "crash")
+        assert sim.call(Shop.in_memory, idle) == idle
 
 
 def test_sessions_beyond_their_share_stay_on_the_disk():
