@@ -268,7 +268,24 @@ class Promises:
         if write not in self._spreads:
             self._spreads[write] = _Spread(self, write, sent, self._acknowledged(write))
         ticks = range(int(read.began / _TICK_S), ceil(read.ended / _TICK_S) + 1)
-        return all(read.host in self._spreads[write].visible_at(tick) for tick in ticks)
+        serving = {read.host, *self._neighbours_at_a_heal(read, write)}
+        return all(serving <= self._spreads[write].visible_at(tick) for tick in ticks)
+
+    def _neighbours_at_a_heal(self, read: Call, write: Call) -> list[str]:
+        """The hosts that the worker of `read` may follow, because a cut has kept its new replica from getting ready.
+
+        They lack what the killed replica had alone, and no worker resends: increments and old writes (docs/workers.md).
+        """
+        if self.set_up.one_copy_per_host != "process":
+            return []
+        troubles = self.of_hosts(write.began, read.ended)
+        kills = [each for each in troubles if each.kind == "kill" and each.is_an_outage and each.strikes(read.host)]
+        kills = [each for each in kills if write.name == "incr" or each.began > write.began + _QUEUED_S]
+        recent = self.troubles(read.began, read.ended)
+        heals = [each for each in recent if each.kind == "cut" and each.ended <= read.ended]
+        cuts = [cut for cut, kill in product(heals, kills) if cut.began <= kill.began <= cut.ended]
+        region = [host for host in self.hosts if region_of(host) == region_of(read.host)]
+        return [host for host in region if any(cut.separates(host, read.host) for cut in cuts)]
 
     def _sent(self, write: Call) -> float:
         """When `write` has left its worker, which may stall before it sends one that nobody has acknowledged."""

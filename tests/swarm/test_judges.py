@@ -95,6 +95,31 @@ def test_a_worker_that_outlives_its_replica_resends_its_recent_writes(kill, must
     )
 
 
+@pytest.mark.parametrize(
+    ("written_at", "read_at", "regions", "must_count"),
+    [
+        (6, 20.1, ("eu",), False),
+        (6, 19, ("eu",), True),  # the worker reaches no neighbour yet
+        (6, 24, ("eu",), True),  # the new replica has had time to join
+        (1, 20.1, ("eu",), True),  # the neighbour has the increment
+        (15, 20.1, ("eu",), True),  # the new replica has it, and no kill has followed
+        (6, 20.1, ("eu", "us", "asia"), True),  # the host has no neighbour
+    ],
+)
+def test_only_a_neighbour_at_the_heal_may_lack_a_saved_increment(written_at, read_at, regions, must_count):
+    troubles = Trouble("cut", "eu-1", 5, 20), Trouble("kill", "eu-1", 8, 8.2, process="replica")
+    set_up = {"n": 3, "regions": regions, "one_copy_per_host": "process", "disk": True}
+    calls = [call(written_at, 1, "incr", 4), call(read_at, 1, "count", result=0)]
+    assert broken(calls, *troubles, **set_up) == (["increments add up"] if must_count else [])
+
+
+@pytest.mark.parametrize(("killed_at", "must_stay"), [(8, True), (16, False)])
+def test_a_worker_at_a_neighbour_shows_the_writes_that_it_resends(killed_at, must_stay):
+    troubles = Trouble("cut", "eu-1", 5, 20), Trouble("kill", "eu-1", killed_at, killed_at + 0.2, process="replica")
+    calls = [call(6, 1, "log_in"), call(20.1, 1, "visit")]
+    assert bool(broken(calls, *troubles, one_copy_per_host="process", disk=True)) == must_stay
+
+
 def test_a_full_cache_may_lose_a_value_only_if_it_was_not_used_since_it_filled():
     calls = [PUT, call(2, 1, "crawl", 150), call(20, 2, "get", "one")]
     assert not broken(calls, maxsize=150)

@@ -76,6 +76,19 @@ def test_an_increment_that_only_the_replica_has_had_for_long_is_lost_with_it():
         assert (total(sim), request.result) == (1, False)
 
 
+def test_an_increment_from_behind_a_cut_returns_from_the_folder_of_a_killed_replica():
+    with Simulation(itself, 2, one_copy_per_host="process", path="cache") as sim:
+        assert sim.call(count, at=HERE)
+        sim.fault("cut", HERE, 7)
+        sim.call("incr", "orders", 10, at=HERE)
+        sleep(3)
+        kill_the_replica(sim)
+        sleep(4)
+        sim.call("incr", "orders", 100, at=HERE)
+        assert total(sim) == 111
+        assert sim.call("fetch", "orders", at=HERE) == 111
+
+
 def test_a_return_to_the_same_replica_confirms_no_increment_that_the_other_host_lacks():
     def count_and_reconnect(node):
         node.incr("orders")
