@@ -276,16 +276,21 @@ class Promises:
 
         They lack what the killed replica had alone, and no worker resends: increments and old writes (docs/workers.md).
         """
-        if self.set_up.one_copy_per_host != "process":
+        if self.set_up.one_copy_per_host != "process" or write.host != read.host:
             return []
-        troubles = self.of_hosts(write.began, read.ended)
-        kills = [each for each in troubles if each.kind == "kill" and each.is_an_outage and each.strikes(read.host)]
-        kills = [each for each in kills if write.name == "incr" or each.began > write.began + _QUEUED_S]
-        recent = self.troubles(read.began, read.ended)
-        heals = [each for each in recent if each.kind == "cut" and each.ended <= read.ended]
-        cuts = [cut for cut, kill in product(heals, kills) if cut.began <= kill.began <= cut.ended]
-        region = [host for host in self.hosts if region_of(host) == region_of(read.host)]
-        return [host for host in region if any(cut.separates(host, read.host) for cut in cuts)]
+        unresent_from = write.began + (0 if write.name == "incr" else _QUEUED_S)
+        outages = [each for each in self.of_hosts(write.began, read.ended) if each.is_an_outage]
+        kills = [each for each in outages if each.kind == "kill" and each.began > unresent_from]
+        healed = [each for each in self.troubles(read.began, read.ended) if each.ended <= read.ended]
+        if not any(self._keeps_unready(cut, kill, read.host) for cut, kill in product(healed, kills)):
+            return []
+        return [host for host in self.hosts if region_of(host) == region_of(read.host)]
+
+    def _keeps_unready(self, cut: Trouble, kill: Trouble, host: str) -> bool:
+        """Whether the successor of a killed replica of `host` reaches nobody, and still waits when `cut` heals."""
+        isolates = cut.kind == "cut" and all(cut.separates(host, other) for other in self.hosts if other != host)
+        gives_up = kill.ended + RECOVERY_S + (self.set_up.join_timeout or inf)
+        return isolates and kill.strikes(host) and cut.began <= kill.began <= cut.ended < gives_up
 
     def _sent(self, write: Call) -> float:
         """When `write` has left its worker, which may stall before it sends one that nobody has acknowledged."""

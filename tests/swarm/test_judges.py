@@ -95,22 +95,23 @@ def test_a_worker_that_outlives_its_replica_resends_its_recent_writes(kill, must
     )
 
 
-@pytest.mark.parametrize(
-    ("written_at", "read_at", "regions", "must_count"),
-    [
-        (6, 20.1, ("eu",), False),
-        (6, 19, ("eu",), True),  # the worker reaches no neighbour yet
-        (6, 24, ("eu",), True),  # the new replica has had time to join
-        (1, 20.1, ("eu",), True),  # the neighbour has the increment
-        (15, 20.1, ("eu",), True),  # the new replica has it, and no kill has followed
-        (6, 20.1, ("eu", "us", "asia"), True),  # the host has no neighbour
-    ],
-)
-def test_only_a_neighbour_at_the_heal_may_lack_a_saved_increment(written_at, read_at, regions, must_count):
-    troubles = Trouble("cut", "eu-1", 5, 20), Trouble("kill", "eu-1", 8, 8.2, process="replica")
-    set_up = {"n": 3, "regions": regions, "one_copy_per_host": "process", "disk": True}
-    calls = [call(written_at, 1, "incr", 4), call(read_at, 1, "count", result=0)]
-    assert broken(calls, *troubles, **set_up) == (["increments add up"] if must_count else [])
+def counts_at_the_heal(written_at=6, writer=1, read_at=20.1, cut_off="eu-1", **set_up):
+    """Whether the worker of a replica that was killed during a cut must count an increment."""
+    troubles = Trouble("cut", cut_off, 5, 20), Trouble("kill", "eu-1", 8, 8.2, process="replica")
+    calls = [call(written_at, writer, "incr", 4), call(read_at, 1, "count", result=0)]
+    return bool(broken(calls, *troubles, n=3, one_copy_per_host="process", disk=True, **set_up))
+
+
+def test_only_a_neighbour_at_the_heal_may_lack_a_saved_increment():
+    assert not counts_at_the_heal()
+    assert counts_at_the_heal(read_at=19)  # the worker reaches no neighbour yet
+    assert counts_at_the_heal(read_at=24)  # the new replica has had time to join
+    assert counts_at_the_heal(join_timeout=2)  # it has got ready alone
+    assert counts_at_the_heal(cut_off="eu-2")  # it has joined eu-3
+    assert counts_at_the_heal(cut_off="eu-2", writer=3)
+    assert counts_at_the_heal(written_at=1)  # the neighbour has the increment
+    assert counts_at_the_heal(written_at=9)  # the killed replica has never had it
+    assert counts_at_the_heal(regions=("eu", "us", "asia"))  # the host has no neighbour
 
 
 @pytest.mark.parametrize(("killed_at", "must_stay"), [(8, True), (16, False)])
