@@ -23,6 +23,7 @@ SECONDS = 30.0 if os.environ.get("FULL_SIZES", "") not in ("", "0") else 3.0
 KEYS = 1_000
 ROOM = 300  # values: most keys are evicted most of the time
 EVENTS = {"evicted", "expired", "overwritten"}
+LEAST_STEPS = 20
 
 
 class Work:
@@ -122,12 +123,14 @@ def put_to_work(node, peer, told):
         return 2 * n
 
     def is_over():
-        # Two writes conflict only by chance. A busy machine makes too few of them in the usual time.
-        return time.monotonic() - began > (SECONDS if told >= EVENTS else SECONDS + LIMIT_S)
+        # Two writes conflict only by chance. A busy machine makes too few conflicts and steps in the usual time.
+        is_enough = told >= EVENTS and all(work.steps > LEAST_STEPS for work in works)
+        return time.monotonic() - began > (SECONDS if is_enough else SECONDS + LIMIT_S)
 
     numbers, began = itertools.count(1), time.monotonic()
     in_threads = [InThread(where, next(numbers), is_over) for where in (node, node, node, peer)]
     loops = {run: [InLoop(node, next(numbers), is_over) for _ in range(3)] for run in (in_asyncio, in_trio)}
+    works = [*in_threads, *itertools.chain(*loops.values())]
     failures = []
 
     def guarded(call, *arguments):
@@ -138,7 +141,7 @@ def put_to_work(node, peer, told):
             raise
 
     threads = [threading.Thread(target=guarded, args=[work.run]) for work in in_threads]
-    threads += [threading.Thread(target=guarded, args=[run, works, double]) for run, works in loops.items()]
+    threads += [threading.Thread(target=guarded, args=[run, tasks, double]) for run, tasks in loops.items()]
     for thread in threads:
         thread.start()
     while any(thread.is_alive() for thread in threads):
@@ -148,7 +151,7 @@ def put_to_work(node, peer, told):
         with node._assembly.state.lock:
             node._assembly.roles.replica.check()
     assert failures == []
-    return [*in_threads, *itertools.chain(*loops.values())]
+    return works
 
 
 def greatest_of(works):
@@ -175,7 +178,7 @@ def test_every_key_ends_as_its_greatest_version_and_every_byte_is_accounted_for(
         assert peer.wait_ready()
         reported, seen = set(), 0
         works = put_to_work(node, peer, reported)
-        assert min(work.steps for work in works) > 20  # none was starved
+        assert min(work.steps for work in works) > LEAST_STEPS  # none was starved
         time.sleep(0.3)  # what expires has expired
         deadline = time.monotonic() + 20
         while node.digest() != peer.digest():
