@@ -95,9 +95,9 @@ def test_a_worker_that_outlives_its_replica_resends_its_recent_writes(kill, must
     )
 
 
-def counts_at_the_heal(written_at=6, writer=1, read_at=20.1, cut_off="eu-1", **set_up):
+def counts_at_the_heal(written_at=6, writer=1, healed_at=20, read_at=20.1, cut_off="eu-1", **set_up):
     """Whether the worker of a replica that was killed during a cut must count an increment."""
-    troubles = Trouble("cut", cut_off, 5, 20), Trouble("kill", "eu-1", 8, 8.2, process="replica")
+    troubles = Trouble("cut", cut_off, 5, healed_at), Trouble("kill", "eu-1", 8, 8.2, process="replica")
     calls = [call(written_at, writer, "incr", 4), call(read_at, 1, "count", result=0)]
     return bool(broken(calls, *troubles, n=3, one_copy_per_host="process", disk=True, **set_up))
 
@@ -112,6 +112,11 @@ def test_only_a_neighbour_at_the_heal_may_lack_a_saved_increment():
     assert counts_at_the_heal(written_at=1)  # the neighbour has the increment
     assert counts_at_the_heal(written_at=9)  # the killed replica has never had it
     assert counts_at_the_heal(regions=("eu", "us", "asia"))  # the host has no neighbour
+
+
+def test_only_the_preset_keeps_a_new_replica_unready_through_a_long_cut():
+    assert counts_at_the_heal(healed_at=60, read_at=60.1)
+    assert not counts_at_the_heal(healed_at=60, read_at=60.1, preset=True)
 
 
 @pytest.mark.parametrize(("killed_at", "must_stay"), [(8, True), (16, False)])
