@@ -18,7 +18,7 @@ SAVED_S = 1.5  # a crash loses "the last half second" of what has reached the re
 _CLOSE_S = 9.0  # a closing node tries for 10 s
 LEASE_S = 3.05  # a follower trusts its entries for three seconds
 _QUEUED_S = 9.0  # a follower keeps its writes for ten seconds
-_JOIN_S = 30.0  # without the preset, a new node waits so long for a silent seed
+_JOIN_S = 30.0  # without the preset, or with a recent disk, a new node waits so long for a silent seed
 _PAUSE_S = 1.5  # a node that has not run for so long asks its peers what it has missed
 _CATCH_UP_S = 4.0  # and waits so long for one that does not answer
 _HICCUP_S = 0.75  # a call waits a second for its region
@@ -290,7 +290,8 @@ class Promises:
     def _keeps_unready(self, cut: Trouble, kill: Trouble, host: str) -> bool:
         """Whether the successor of a killed replica of `host` reaches nobody, and still waits when `cut` heals."""
         isolates = cut.kind == "cut" and all(cut.separates(host, other) for other in self.hosts if other != host)
-        join_timeout = self.set_up.join_timeout or (inf if self.set_up.preset else _JOIN_S)
+        waits_a_day = self.set_up.preset and not self.set_up.disk
+        join_timeout = self.set_up.join_timeout or (inf if waits_a_day else _JOIN_S)
         gives_up = kill.ended + RECOVERY_S + join_timeout
         return isolates and kill.strikes(host) and cut.began <= kill.began <= cut.ended < gives_up
 

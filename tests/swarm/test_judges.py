@@ -114,9 +114,9 @@ def test_only_a_neighbour_at_the_heal_may_lack_a_saved_increment():
     assert counts_at_the_heal(regions=("eu", "us", "asia"))  # the host has no neighbour
 
 
-def test_only_the_preset_keeps_a_new_replica_unready_through_a_long_cut():
-    assert counts_at_the_heal(healed_at=60, read_at=60.1)
-    assert not counts_at_the_heal(healed_at=60, read_at=60.1, preset=True)
+@pytest.mark.parametrize("preset", [False, True])
+def test_a_new_replica_with_a_recent_disk_gets_ready_during_a_long_cut(preset):
+    assert counts_at_the_heal(healed_at=60, read_at=60.1, preset=preset)
 
 
 @pytest.mark.parametrize(("killed_at", "must_stay"), [(8, True), (16, False)])
