@@ -238,6 +238,40 @@ def test_a_replica_that_is_killed_behind_a_cut_takes_back_no_value_that_it_has_r
         assert sim.call("fetch", "price", at="node-2") != "old"
 
 
+def wait_for_region(node):
+    return node.wait_replicated(to="region")
+
+
+@pytest.mark.parametrize(
+    ("host", "replacement", "cart"),
+    [
+        ("node-2", ("set", "cart", "newest"), "newest"),
+        ("node-2", ("delete", "cart"), None),
+        ("node-2", ("clear",), None),
+        ("node-1", ("clear",), None),
+    ],
+)
+def test_waits_succeed_again_although_a_resent_write_follows_a_lost_one(host, replacement, cart):
+    with Simulation(itself, 2, one_copy_per_host="process") as sim:
+        sim.call("set", "cart", "old", at="node-1")
+        sleep(1)
+        sim.fault("cut", "node-1", 25)
+        sleep(1)
+        sim.call("set", "ends with the replica", True, at="node-1")
+        sleep(12)
+        sim.call("set", "cart", "resent", at="node-1")
+        sleep(1)
+        sim.call(*replacement, at=host)
+        sim.fault("kill", "node-1", 0.2, process="replica")
+        sim.settle()
+        assert "may be lost" in sim.call(wait_for_region, at="node-1").why
+        assert sim.call(wait_for_region, at="node-1").ok
+        assert sim.call("fetch", "cart", at="node-1") == cart
+        sim.call("set", "cart", "paid", at="node-1")
+        assert sim.call(wait_for_region, at="node-1").ok
+        assert sim.call("get", "cart", at="node-2") == "paid"
+
+
 @pytest.mark.parametrize("sharing", [False, "process"])
 def test_a_tag_that_a_slow_load_adds_at_its_end_loses_to_an_invalidation_beyond_a_cut(sharing):
     prices = {"tea": "old"}
