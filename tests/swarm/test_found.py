@@ -238,10 +238,11 @@ def test_a_replica_that_is_killed_behind_a_cut_takes_back_no_value_that_it_has_r
         assert sim.call("fetch", "price", at="node-2") != "old"
 
 
-def wait_for_region(node):
-    return node.wait_replicated(to="region")
+def wait_for_region(node, timeout=5):
+    return node.wait_replicated(to="region", timeout=timeout)
 
 
+@pytest.mark.parametrize("waits_behind_the_cut", [False, True])
 @pytest.mark.parametrize(
     ("host", "replacement", "cart"),
     [
@@ -251,11 +252,11 @@ def wait_for_region(node):
         ("node-1", ("clear",), None),
     ],
 )
-def test_waits_succeed_again_although_a_resent_write_follows_a_lost_one(host, replacement, cart):
+def test_waits_succeed_again_although_a_resent_write_follows_a_lost_one(host, replacement, cart, waits_behind_the_cut):
     with Simulation(itself, 2, one_copy_per_host="process") as sim:
         sim.call("set", "cart", "old", at="node-1")
         sleep(1)
-        sim.fault("cut", "node-1", 25)
+        sim.fault("cut", "node-1", 18 if waits_behind_the_cut else 25)
         sleep(1)
         sim.call("set", "ends with the replica", True, at="node-1")
         sleep(12)
@@ -263,6 +264,9 @@ def test_waits_succeed_again_although_a_resent_write_follows_a_lost_one(host, re
         sleep(1)
         sim.call(*replacement, at=host)
         sim.fault("kill", "node-1", 0.2, process="replica")
+        if waits_behind_the_cut:  # the successor has no frontier for the worker's former origin yet
+            sleep(1)
+            assert not sim.call(wait_for_region, 1, at="node-1").ok
         sim.settle()
         assert "may be lost" in sim.call(wait_for_region, at="node-1").why
         assert sim.call(wait_for_region, at="node-1").ok
