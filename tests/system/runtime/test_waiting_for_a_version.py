@@ -16,6 +16,10 @@ def itself(node):
     return node
 
 
+def is_replica(node):
+    return node.status()["host"]["role"] == "full"
+
+
 def confirm(node, version=None):
     return node.wait_replicated(version, to="region", timeout=1, skip_stalled=True)
 
@@ -34,11 +38,23 @@ def set_and_confirm(node, value):
 def test_an_own_version_is_confirmed_within_a_few_round_trips(sharing, workers):
     with Simulation(itself, 2, workers=workers, one_copy_per_host=sharing) as sim:
         sleep(3)
-        for number in range(8):  # the requests reach each worker
-            result = sim.call(set_and_confirm_by_version, number, at="node-1")
+        for number in range(4):
+            result = sim.call(set_and_confirm_by_version, number, at="node-1", worker=number % workers)
             assert result.ok, result.why
             assert result.elapsed < 0.2  # simulated time; a heartbeat comes far later
             assert sim.call("get", "cart", at="node-2") == number
+
+
+def test_a_worker_that_has_become_the_replica_confirms_its_version_as_a_follower():
+    with Simulation(itself, 2, workers=2, one_copy_per_host=True) as sim:
+        sleep(3)
+        follower = [sim.call(is_replica, at="node-1", worker=each) for each in (0, 1)].index(False)
+        version = sim.call("set", "cart", "paid", at="node-1", worker=follower)
+        sim.fault("kill", "node-1", 30, process="replica")
+        sleep(3)
+        assert sim.call(is_replica, at="node-1", worker=follower)
+        assert sim.call(confirm, version, at="node-1", worker=follower).ok
+        assert [sim.call("get", "cart", at="node-2", worker=each) for each in (0, 1)] == ["paid", "paid"]
 
 
 def test_an_own_version_stays_confirmed_while_later_writes_are_cut_off():
