@@ -252,8 +252,24 @@ class Promises:
             return False
         if write.name not in _RESENT or restart.began > write.began + _QUEUED_S:
             return False
+        if write.name == "put" and self._may_have_lost_its_second_copy(write, restart.began):
+            return False
         others = [each for each in self.troubles(write.began, restart.ended + RECOVERY_S) if each is not restart]
         return all(each.kind in OF_LINKS or not each.strikes(write.host) for each in others)
+
+    def _may_have_lost_its_second_copy(self, write: Call, until: float) -> bool:
+        """Whether the replica of another host may have got `write`, and was then killed.
+
+        A worker forgets a value as soon as a second replica has it. It keeps its removals (core/RULES.md, N4).
+        """
+        troubles = self.of_hosts(write.began, until)
+        kills = [each for each in troubles if each.kind in KILLS and write.began <= each.began]
+        cuts = [each for each in troubles if each.kind == "cut" and each.began <= write.began]
+        return any(
+            not any(cut.separates(write.host, host) and kill.began <= cut.ended for cut in cuts)
+            for kill, host in product(kills, self.hosts)
+            if host != write.host and kill.strikes(host)
+        )
 
     def _may_trust_its_lease(self, read: Call) -> bool:
         """Whether the reader has stood still, and has not yet read what came meanwhile."""

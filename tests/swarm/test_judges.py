@@ -95,6 +95,27 @@ def test_a_worker_that_outlives_its_replica_resends_its_recent_writes(kill, must
     )
 
 
+def replica_killed(host, at):
+    return Trouble("kill", f"eu-{host}", at, at + 0.2, process="replica")
+
+
+@pytest.mark.parametrize(
+    ("troubles", "must_stay"),
+    [
+        ([replica_killed(2, 1.02)], False),
+        ([replica_killed(2, 0.95)], True),  # it has never had the value
+        ([replica_killed(2, 1.02), Trouble("cut", "eu-2", 0, 5)], True),  # nor has this one
+        ([Trouble("kill", "eu-2", 1.02, 1.22, process=0)], True),  # only a worker
+    ],
+)
+def test_only_a_value_may_end_with_both_replicas_that_had_it(troubles, must_stay):
+    def is_broken(*calls):
+        return bool(broken(calls, *troubles, replica_killed(1, 1.05), n=2, one_copy_per_host="process"))
+
+    assert is_broken(PUT, call(40, 2, "get", "one")) == must_stay
+    assert is_broken(call(0, 1, "put", "old", None), call(1, 1, "delete"), call(40, 2, "get", "one", result="old"))
+
+
 def counts_at_the_heal(written_at=6, writer=1, healed_at=20, read_at=20.1, cut_off="eu-1", **set_up):
     """Whether the worker of a replica that was killed during a cut must count an increment."""
     troubles = Trouble("cut", cut_off, 5, healed_at), Trouble("kill", "eu-1", 8, 8.2, process="replica")

@@ -134,6 +134,37 @@ def test_a_closing_host_must_wait_for_a_new_one_that_it_has_met():
     subprocess.run([sys.executable, "-c", TWO_DEPLOYS_AND_A_CUT], cwd=ROOT, timeout=600, check=True)
 
 
+BOTH_REPLICAS_KILLED = """
+import math
+from unittest.mock import patch
+from crdtcache.followers.protocol.write_queue import Queue
+from tests.swarm.plan import Fault, Plan, Request, SetUp
+from tests.swarm.running import run
+
+def outcome(*faults):
+    steps = (
+        *faults,
+        Request(5, "eu-1", 0, "node", "put", ("node-value-0", 1, None, "one")),
+        Fault(7, "kill", "eu-2", 0.2, process="replica"),
+        Fault(7.001, "kill", "eu-1", 0.2, process="replica"),  # before the other successor has copied it
+        Request(math.inf, "eu-2", 0, "node", "get", ("node-value-0", "one")),
+    )
+    return run(Plan(0, SetUp(n=2, one_copy_per_host="process", shared_memory=True), steps))
+
+cut = Fault(4, "cut", "eu-2", 8)  # so the worker keeps its write
+lost, resent = outcome(), outcome(cut)
+assert (lost.calls[-1].result, lost.violation) == (None, None)
+assert (resent.calls[-1].result, resent.violation) == (1, None)
+with patch.object(Queue, "rewind", lambda queue, **_: queue.replace(list(queue.unsent))):
+    assert outcome(cut).violation.rule == "a value in use stays"
+"""
+
+
+@pytest.mark.slow
+def test_a_worker_that_resends_nothing_is_found_although_both_replicas_are_killed():
+    subprocess.run([sys.executable, "-c", BOTH_REPLICAS_KILLED], cwd=ROOT, timeout=600, check=True)
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("seed", [0, 2, 3, 4])
 def test_a_seed_repeats_under_another_hash_seed(seed):
