@@ -106,6 +106,7 @@ def replica_killed(host, at):
         ([replica_killed(2, 0.95)], True),  # it has never had the value
         ([replica_killed(2, 1.02), Trouble("cut", "eu-2", 0, 5)], True),  # nor has this one
         ([Trouble("kill", "eu-2", 1.02, 1.22, process=0)], True),  # only a worker
+        ([Trouble("deploy", "eu-2", 1.02, 1.22)], True),
     ],
 )
 def test_only_a_value_may_end_with_both_replicas_that_had_it(troubles, must_stay):
