@@ -211,6 +211,14 @@ class WithinLease(FollowerCheck):
 
     name = "N6"
 
+    def __init__(self, world: Watched) -> None:
+        super().__init__(world)
+        self._dropped: set[tuple[int, tuple[int, int]]] = set()  # the number of a follower, and a version
+
+    def dropped(self, process: Process, made: Made) -> None:
+        """Note the write. A follower without an upstream keeps showing it, even if it has a new origin by now."""
+        self._dropped.add((process.number, made.version))
+
     def heard(self, process: Process, frame: bytes | None) -> None:
         """Note the echo."""
         process.heard_at = process.node.clock.true_ns(unpack(frame)[1] * MS) if frame is not None else -NEVER
@@ -220,9 +228,11 @@ class WithinLease(FollowerCheck):
         tuning, age = self.world.tuning, self.world.now - process.heard_at
         if entry is None or age <= (tuning.silent_ms + 2 * self.world.skew_ms + 2) * MS:
             return
-        own = {(write.stamp, write.origin) for write in process.follower.queue}
-        if entry[:2] not in own and key not in process.follower.near.sums and entry[ORIGIN] != process.follower.origin:
-            raise self.fail(f"f{process.number} shows {text_of(entry[:2])} without a lease", key=key)
+        follower, version = process.follower, entry[:2]
+        is_queued = any((write.stamp, write.origin) == version for write in follower.queue)
+        is_own = is_queued or entry[ORIGIN] == follower.origin or (process.number, version) in self._dropped
+        if not is_own and key not in follower.near.sums:
+            raise self.fail(f"f{process.number} shows {text_of(version)} without a lease", key=key)
 
 
 class Visible(FollowerCheck):

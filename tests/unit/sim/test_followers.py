@@ -44,5 +44,13 @@ def test_a_follower_that_becomes_a_replica_in_a_partition_takes_back_no_older_wr
     assert run(find("outgrown-nodes").draw(105481744038, None)).violation is None
 
 
+@pytest.mark.slow
+def test_a_lease_is_judged_although_a_follower_shows_a_dropped_write_of_its_former_origin():
+    plan = find("kitchen-sink").draw(213145242015, None)
+    assert run(plan, [followers.WithinLease]).violation is None
+    with planted("leases-never-end"):
+        assert run(plan, [followers.WithinLease]).violation.invariant == "N6"
+
+
 def test_every_check_has_a_bug_to_find():
     assert {*followers.FOLLOWERS} <= {*FOUND_BY.values()}
