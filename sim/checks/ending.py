@@ -23,7 +23,18 @@ from sim.checks.touches import Touched
 from sim.checks.useful import Flat, KeptInUse, NoOlderWrite, Outgrown, Refetched
 from sim.engine.adapter import SimNode
 
-__all__ = ["ENDING", "Arrived", "Bounded", "Converges", "Digests", "NothingLost", "Quiet", "equal_maps", "latest_round"]
+__all__ = [
+    "ENDING",
+    "Arrived",
+    "Bounded",
+    "Converges",
+    "Digests",
+    "NothingLost",
+    "Quiet",
+    "equal_maps",
+    "latest_round",
+    "visible_map",
+]
 
 VisibleMap = dict[Key, tuple[int, ...]]
 

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from crdtcache.core.entry import Key
 from crdtcache.core.full_cache.evicted_keys import is_note
 from crdtcache.core.replica import Replica
-from sim.checks.ending import equal_maps
+from sim.checks.ending import equal_maps, visible_map
 from sim.engine.adapter import SimNode
 
-__all__ = ["disagree_on_time", "unsettled"]
+__all__ = ["clocks_outlast_rounds", "differ_only_in_rounds", "disagree_on_time", "unsettled"]
+
+_OF_ROUNDS = ((b"crdtcache round",), (b"crdtcache names",))  # how their keys begin
 
 
 def unsettled(nodes: Sequence[SimNode]) -> str:
@@ -45,6 +48,27 @@ def disagree_on_time(nodes: Sequence[SimNode], limit_ms: int) -> bool:
     """
     times = [node.reading().wall_ms for node in nodes]
     return any(node.machine.stubborn for node in nodes) and max(times) - min(times) > limit_ms
+
+
+def clocks_outlast_rounds(nodes: Sequence[SimNode], now: int, timeout_ms: int) -> bool:
+    """Whether the plan leaves machines with key GC and without clock correction nearly a round's timeout apart.
+
+    A node postpones a round from its future, and its answer then comes too late (core/RULES.md, "Two faults at once").
+    """
+    errors = [node.clock.error_ms(now) for node in nodes if node.machine.stubborn]
+    has_rounds = any(node.machine.max_bytes for node in nodes)
+    return has_rounds and bool(errors) and max(errors) - min(errors) > 3 * timeout_ms // 4
+
+
+def differ_only_in_rounds(nodes: Sequence[SimNode]) -> bool:
+    """Whether these nodes show the same map, apart from the entries of a round of key GC."""
+    maps = [visible_map(node.replica) for node in nodes if node.replica is not None]
+    of_users = [{key: shown for key, shown in each.items() if not _is_of_a_round(key)} for each in maps]
+    return maps != of_users and all(other == of_users[0] for other in of_users[1:])
+
+
+def _is_of_a_round(key: Key) -> bool:
+    return isinstance(key, tuple) and key[:1] in _OF_ROUNDS
 
 
 def _accounts(replica: Replica, node: SimNode) -> bool:

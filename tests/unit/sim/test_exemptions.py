@@ -22,6 +22,7 @@ from sim.checks.useful import Flat, KeptInUse, Refetched
 from sim.engine.faults import cut
 from sim.engine.plan import Fault, Op
 from sim.engine.runs import run
+from sim.scenarios import find
 from sim.scenarios.making import make
 from sim.scenarios.swarm import usual_thresholds
 from sim.search.sweep import draw
@@ -255,6 +256,14 @@ def test_a_later_delete_must_hold_although_a_followers_delete_is_exempt(check):
     plan = plan.but(faults=(*plan.faults, cut(((0, 1), (0, 2)), 16_500, 24_000)), calm_ms=24_000)
     assert delete_holds_until_ms(plan, 1, DELETE_MS) == HEAL_MS
     assert_found(plan, check, "o3-off")
+
+
+@pytest.mark.long
+def test_the_entries_of_users_must_converge_although_uncorrected_clocks_repeat_the_rounds():
+    plan = find("kitchen-sink").draw(213145242020, None)
+    assert run(plan, ()).violation is None
+    with planted("o3-off"):
+        assert run(plan, ()).violation.invariant == "I1"
 
 
 def run_that_finds(plan, check, bug):
