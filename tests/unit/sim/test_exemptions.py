@@ -15,7 +15,7 @@ from sim.checks.exemptions import delete_holds_until_ms, long_absences, settling
 from sim.checks.followers import Safe
 from sim.checks.loads import FreshLoads
 from sim.checks.pruning import Prunes
-from sim.checks.safety import Covered, Expiry, Monotonic, NoResurrection, Stamps
+from sim.checks.safety import Covered, Expiry, Monotonic, NoResurrection, Stamps, visible_entries
 from sim.checks.touches import Touched
 from sim.checks.upkeep import Stalled, StaysForgotten
 from sim.checks.useful import Flat, KeptInUse, Refetched
@@ -264,6 +264,20 @@ def test_the_entries_of_users_must_converge_although_uncorrected_clocks_repeat_t
     assert run(plan, ()).violation is None
     with planted("o3-off"):
         assert run(plan, ()).violation.invariant == "I1"
+
+
+@pytest.mark.long
+def test_a_write_that_all_replicas_lack_is_found_although_uncorrected_clocks_repeat_the_rounds(monkeypatch):
+    plan = find("kitchen-sink").draw(213145242020, None)
+    clean = run(plan)
+    assert clean.violation is None
+    assert clean.coverage["exempted I1: uncorrected clocks repeat the rounds"] == 1
+    monkeypatch.setattr("sim.checks.ending.visible_entries", only_internal_entries)
+    assert run(plan, (NothingLost,)).violation.invariant == "I4"
+
+
+def only_internal_entries(replica):
+    return [(key, entry) for key, entry in visible_entries(replica) if isinstance(key, tuple)]
 
 
 def run_that_finds(plan, check, bug):
