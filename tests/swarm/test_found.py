@@ -49,6 +49,20 @@ def test_a_close_in_an_outage_does_not_wait_if_the_peer_has_everything():
         assert sim.now - began < 1
 
 
+@pytest.mark.parametrize("neighbours", [0, 1])
+def test_a_close_does_not_wait_for_a_killed_replica_that_has_a_successor(neighbours):
+    settings = {"one_copy_per_host": "process", "maxsize": 10, "close_timeout": 25}
+    with Simulation(itself, 2 + neighbours, regions=("eu", "us"), **settings) as sim:
+        sim.fault("kill", "eu-1", 0.2, process="replica")
+        sleep(5)
+        sim.call("set_many", dict.fromkeys(range(30), "evicts"), at="us-1")
+        sleep(2)
+        began = sim.now
+        closes = [sim.request("close", at=host) for host in sim.hosts if host.startswith("eu")]
+        sleep(30)
+        assert max(close.ended for close in closes) - began < 3
+
+
 def test_a_paused_host_serves_again_at_once_although_its_link_has_ended():
     with Simulation(itself, 2, one_copy_per_host="process") as sim:
         sim.fault("delay", "node-1", 20, by=0.05)

@@ -176,7 +176,19 @@ class Handover:
         last_link = self._latest.get(member.record.origin)
         if member.link is not None or (last_link is not None and last_link.peer.leaves):
             return False
-        return self._state.members.may_return(member) and not self._state.directory.is_port_closed(member)
+        if self._state.directory.is_port_closed(member) or self._is_replaced(member):
+            return False
+        return self._state.members.may_return(member)
+
+    def _is_replaced(self, member: Member) -> bool:
+        """Whether a member has ended, and another process has its address, as the successor of a killed replica does.
+
+        The verdict alone is not enough, because a wrong one must not cost data. Rule: "ended" (M4).
+        """
+        contact = self._book.addresses.get(member.record.advertise)
+        if contact is None or not member.claim.ended:
+            return False
+        return contact.own or contact.origin not in (0, member.record.origin)
 
     def drain_early(self) -> bool:
         """Begin a drain (V5) of the used values to the region without leaving, as the process may be killed.
