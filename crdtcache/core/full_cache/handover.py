@@ -181,14 +181,13 @@ class Handover:
         return self._state.members.may_return(member)
 
     def _is_replaced(self, member: Member) -> bool:
-        """Whether a member has ended, and another process has its address, as the successor of a killed replica does.
+        """Whether a member has ended, and this replica has its address. Its port is then open for good.
 
         The verdict alone is not enough, because a wrong one must not cost data. Rule: "ended" (M4).
+        If the two were ever linked, they only advertise the same address.
         """
         contact = self._book.addresses.get(member.record.advertise)
-        if contact is None or not member.claim.ended:
-            return False
-        return contact.own or contact.origin not in (0, member.record.origin)
+        return member.claim.ended and not member.up_ns and contact is not None and contact.own
 
     def drain_early(self) -> bool:
         """Begin a drain (V5) of the used values to the region without leaving, as the process may be killed.
