@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
+import time
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -94,6 +95,26 @@ class InProduction(Shop, unittest.TestCase):
             elsewhere(lambda: (run("update one set price = 8"), self.price.invalidate()))
             assert self.price() == 7
         assert self.price() == 8
+
+    def test_a_snapshot_from_between_a_save_and_its_commit(self):
+        for name, read in {"evicted": self.read_after_an_eviction, "refreshed": self.price.refresh}.items():
+            with self.subTest(name), ThreadPoolExecutor(1) as pool:
+                run("update one set price = 7")
+                saving = transaction.atomic()
+                pool.submit(saving.__enter__).result()
+                pool.submit(self.save, 8).result()
+                time.sleep(0.005)
+                with transaction.atomic():
+                    run("set transaction isolation level repeatable read")
+                    run("select price from one")
+                    pool.submit(saving.__exit__, None, None, None).result()
+                    assert read() == 7
+                pool.submit(lambda: connection.close()).result()  # noqa: PLW0108 - the connection of that thread
+                assert self.price() == 8
+
+    def read_after_an_eviction(self):
+        self.cache.evict("price")
+        return self.price()
 
     def test_without_autocommit(self):
         transaction.set_autocommit(False)
