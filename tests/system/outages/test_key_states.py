@@ -185,7 +185,7 @@ def test_a_hidden_value_that_a_call_would_have_ended_does_not_return_after_the_h
 READERS_OF_ENTRIES = {
     "invalidations": {"invalidate_keeping_stale", "hide"},
     "key_patterns": {"_run"},
-    "loader_api": {"has_lost_tie"},
+    "loader_api": {"shows"},
     "local_add": {"expire_version"},
     "lock_entry": {"_entry", "_find_entry", "look"},
     "upstream_lookups": {"cached"},

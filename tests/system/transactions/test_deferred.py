@@ -156,6 +156,31 @@ def test_of_two_saves_that_overlap_on_two_nodes_the_earlier_row_does_not_stay(mo
         assert cluster[0].get("row") == cluster[1].get("row") != "committed first"
 
 
+@pytest.mark.parametrize(("is_invalidated", "expected"), [(True, None), (False, "new")])
+def test_a_load_after_an_invalidation_in_the_millisecond_of_a_save_does_not_stay(monkeypatch, is_invalidated, expected):
+    rechecks = []
+    monkeypatch.setattr("crdtcache.loading.transactions.after_commit.later", rechecks.append)
+    with LocalCluster(2) as cluster:
+        here, there = cluster
+        cluster.cut(0, 1)
+        running = cluster.clock.reading
+        wall_ms = running().wall_ms + 20
+        with monkeypatch.context() as patch:
+            patch.setattr(cluster.clock, "reading", lambda: running()._replace(wall_ms=wall_ms))
+            saving = Saving(here._loads, "save", "row", ())
+            if is_invalidated:
+                there.delete("row")
+            there.get_or_set("row", "old")
+            wall_ms += 5
+            saving.finish("new", None, 0, ())
+        cluster.heal()
+        assert cluster.converged(60)
+        for recheck in rechecks:
+            recheck()
+        assert cluster.converged(60)
+        assert here.get("row") == there.get("row") == expected
+
+
 @pytest.mark.parametrize(
     ("statement", "writes"),
     [
