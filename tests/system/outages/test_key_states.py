@@ -181,6 +181,27 @@ def test_a_hidden_value_that_a_call_would_have_ended_does_not_return_after_the_h
         assert host.call(lambda cache: dict(_permissions(cache)), worker=worker) == {"extended": "admin"}
 
 
+@in_both_roles
+def test_a_shorter_life_does_not_end_a_hidden_code_or_count_at_once(worker):
+    def redeem(cache: Any) -> None:
+        _permissions(cache).set_many({"code": "used", "attempts": 5})
+        assert cache.wait_replicated(to="all")
+
+    def shorten_and_use(cache: Any) -> list[object]:
+        may = _permissions(cache)
+        may.expire("code", 300)
+        may.expire("attempts", 300)
+        return [may.add("code", "used again", confirm="region"), may.incr("attempts")]
+
+    with Simulation(lambda cache: cache, 2, workers=2, one_copy_per_host=True) as sim:
+        host = states.Host(sim)
+        host.call(redeem, worker=worker)
+        sleep(LIMIT_S)
+        sim.fault("cut", "node-2", 2 * LIMIT_S)
+        sleep(LIMIT_S)
+        assert host.call(shorten_and_use, worker=worker) == [False, 6]
+
+
 # These read the entry of a tag or a lock, a certain version, or one that they then pass to `presence`.
 READERS_OF_ENTRIES = {
     "invalidations": {"invalidate_keeping_stale", "hide"},
