@@ -20,6 +20,9 @@ _OF_A_TABLE: Final = re.compile(r"\b(?:from|update|into)\s")
 _SUBQUERY: Final = re.compile(
     r"\(\s*select\s(?:(?!for\s+update|for\s+share|lock\s+in)[^()]|\((?:[^()]|\([^()]*\))*\))*\)"
 )
+_OR: Final = re.compile(r"(?<![\w'])or\b|\bor(?![\w'])")  # not the parameter 'or'
+# Parentheses with an OR. They may have one further level.
+_ALTERNATIVES: Final = re.compile(r"\((?:[^()]|\([^()]*\))*?\bor\b(?:[^()]|\([^()]*\))*\)")
 _PLAIN_SELECT: Final = re.compile(r"\s*select\s([^(*]*?)\sfrom\s")
 
 
@@ -54,7 +57,10 @@ class RowLock:
             return False
         if len(sources) > len(state.mapper.tables):  # a self-join, whose aliases may stand for any row
             return True
-        return any(self._may_select(state, alternative) for alternative in re.split(r"\bor\b", sql))
+        common = _ALTERNATIVES.sub("", sql)  # a key outside the parentheses applies to each alternative in them
+        if not (_OR.search(common) or all(self._matches(state, _key_of(state), common))):
+            return False
+        return any(self._may_select(state, alternative) for alternative in _OR.split(sql))
 
     def _may_select(self, state: Any, conditions: str) -> bool:
         """Whether these conditions, which have no OR, may hold for the row of an object."""

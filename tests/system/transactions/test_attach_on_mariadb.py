@@ -126,6 +126,29 @@ def test_the_locked_row_is_current_and_no_other_is_locked(engine, cached, lock, 
         assert refused_locks(engine) == without_the_cache
 
 
+WITH_AN_OR = {
+    "guarded read": ADA.where((Member.credits > 0) | Member.boss_id.is_(None)).with_for_update(),
+    "guarded update": sa.text("update `member` set email = 'new' where id = 2 and (credits > 0 or now() is null)"),
+    "the word as a value": sa.update(Member).filter_by(id=2).values(email="OR"),
+    "key among alternatives": sa.text("select credits from `member` where (id = 7 or email = 'ada') for update"),
+}
+
+
+@pytest.mark.parametrize("lock", WITH_AN_OR)
+def test_an_or_beside_the_key_locks_no_other_row_of_the_table(engine, cached, lock):
+    with engine.connect() as connection:
+        connection.execute(WITH_AN_OR[lock])
+        without_the_cache = refused_locks(engine)
+    with orm.Session(engine) as session:
+        cached_boss = copied(session.get(Member, 1))
+    with orm.Session(engine) as session:
+        ada, _boss = attach(session, [cached, cached_boss])
+        top_up(engine)
+        session.execute(WITH_AN_OR[lock])
+        assert ada.credits == 110
+        assert refused_locks(engine) == without_the_cache
+
+
 def test_a_row_that_is_locked_through_an_alias_is_current(engine, cached):
     with orm.Session(engine) as session:
         ada = attach(session, cached)
