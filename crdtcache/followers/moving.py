@@ -8,6 +8,7 @@ rule is "move" (N16).
 from __future__ import annotations
 
 from collections.abc import Generator
+from math import inf
 from typing import Final, TypeAlias
 
 from crdtcache.core.report import peer_of
@@ -56,6 +57,31 @@ def _unrepeatable_calls(connection: Connection) -> list[AnyCall]:
     return [call for call in connection.follower.calls.open.values() if call.once and call.sent]
 
 
+def collect_losses(connection: Connection, *, may_stay: bool) -> Check:
+    """Whether the upstream has said in time if it has dropped writes. It forgets that when the connection ends.
+
+    A follower that `may_stay` also awaits a late reply, until the call expires, because no report is repeated.
+    """
+    if not connection.follower.written.stamp:
+        return True
+    end_s = now() + HOLD_S
+    stored = connection.call(replica_calls.replicated(None, connection.follower.logged, "one", 0), HOLD_S)
+    connection.flush()
+    yield from await_replies(inf if may_stay else end_s, stored)
+    if not stored.result:
+        return False
+    _keep_loss(connection, stored.result)
+    return now() <= end_s
+
+
+def _keep_loss(connection: Connection, reply: Fields) -> None:
+    """The upstream reports a loss only once, and that report was meant for the next wait of a caller."""
+    _, _, _, _, why = reply[:5]
+    if MAY_BE_LOST in why:
+        with connection.lock:
+            connection.follower.queue.unreported.add()
+
+
 class Move:
     """One change from the upstream of `connection` to the replica at the end of `channel`.
 
@@ -99,7 +125,7 @@ class Move:
             return False
         if self._equal and not (yield from self._is_equal_current()):
             return False
-        if connection.follower.written.stamp and not (yield from self._collect_losses()) and self._equal:
+        if not (yield from collect_losses(connection, may_stay=bool(self._equal))) and self._equal:
             return False
         if not (len(connection.follower.queue) or _unrepeatable_calls(connection)):
             connection.upstream_link.leave()  # no write is left under its origin, so another follower may have that
@@ -117,23 +143,6 @@ class Move:
         lags = [peer.send_lag_ms for peer in map(peer_of, peers.result or ()) if peer.origin == self._equal]
         return any(lag_ms is not None and lag_ms <= _MOST_LAG_MS for lag_ms in lags)
 
-    def _collect_losses(self) -> Check:
-        """Whether the upstream has said if it has dropped writes. It forgets that when the connection ends."""
-        connection = self._connection
-        stored = connection.call(replica_calls.replicated(None, connection.follower.logged, "one", 0), HOLD_S)
-        connection.flush()
-        yield from await_replies(now() + HOLD_S, stored)
-        if not stored.result:
-            return False
-        self._keep_loss(stored.result)
-        return True
-
-    def _keep_loss(self, reply: Fields) -> None:
-        """The upstream reports a loss only once, and that report was meant for the next wait of a caller."""
-        _, _, _, _, why = reply[:5]
-        if MAY_BE_LOST in why:
-            self._connection.follower.queue.unreported.add()
-
     def _replicate(self) -> Check:
         """Whether the region has all writes of this follower, and no call is in flight."""
         follower = self._connection.follower
@@ -143,7 +152,7 @@ class Move:
         is_idle = yield from self._finish_calls(acks)
         if not acks.result:
             return False
-        self._keep_loss(acks.result)
+        _keep_loss(self._connection, acks.result)
         ok, acked, *_ = acks.result
         if ok and acked:
             follower.queue.note_replicated(last_stamp)

@@ -10,6 +10,7 @@ import pytest
 
 from crdtcache import LockError, __version__
 from crdtcache.contrib.sessions import Sessions
+from crdtcache.core.follower_relay import FollowerRelay
 from crdtcache.followers import failover
 from crdtcache.runtime.roles import Roles
 from crdtcache.server.http.metrics import exposition
@@ -206,6 +207,19 @@ def test_no_increment_or_own_write_is_lost_in_a_return():
         kill_and_hold(sim, "node-1", 1)
         assert sim.call(count, at="node-1") == ({True, False}, "")
         assert sim.call(lambda cache: cache["count"], at="node-2") == 300
+
+
+def test_a_return_does_not_swallow_the_report_of_a_dropped_write(monkeypatch):
+    def drop(relay, *_):
+        relay.dropped += 1
+        return False
+
+    monkeypatch.setattr(FollowerRelay, "admits_increment", drop)
+    with hosts() as sim:
+        kill_and_hold(sim, "node-1", 1)
+        assert sim.call(lambda cache: cache.incr("count") and neighbour(cache), at="node-1")
+        await_true(sim, lambda cache: not neighbour(cache), "node-1")
+        assert "may be lost" in sim.call(lambda cache: cache.wait_replicated(to="region", timeout=5).why, at="node-1")
 
 
 def test_a_neighbour_that_closes_waits_for_the_successor():

@@ -5,6 +5,7 @@ from __future__ import annotations
 import socket
 import sys
 import threading
+import time
 from collections import Counter
 from contextlib import ExitStack, contextmanager, suppress
 from itertools import cycle
@@ -16,6 +17,7 @@ from crdtcache.core.follower_relay import FollowerRelay
 from crdtcache.core.spread.topology import nearest
 from crdtcache.followers import moving, spreading
 from crdtcache.node import assembly_of
+from crdtcache.runtime.waits.wait_replicated import AckWait
 from tests.system.followers.support import address_of, following, upstream_of
 from tests.waiting import eventually
 
@@ -182,6 +184,31 @@ def test_a_move_does_not_swallow_the_report_of_a_dropped_write(stack, monkeypatc
             return link_of(follower).upstream_name == "b"
 
         eventually(has_moved)
+        assert "may be lost" in follower.wait_replicated(timeout=20).why
+
+
+def test_a_move_that_is_given_up_keeps_a_late_report_of_a_dropped_write(stack, monkeypatch):
+    a = replica(stack, "a")
+    asked = threading.Event()
+
+    def drop(relay, *_):
+        relay.dropped += 1
+        return False
+
+    def answer_late(wait, result=AckWait.result):
+        if not asked.is_set():
+            asked.set()
+            time.sleep(2 * moving.HOLD_S)
+        return result(wait)
+
+    with moving_to_and_fro(monkeypatch), following(address_of(a)) as follower:
+        monkeypatch.setattr(FollowerRelay, "admits_increment", drop)
+        monkeypatch.setattr(AckWait, "result", answer_late)
+        monkeypatch.setattr(moving, "HOLD_S", 0.25)
+        follower.incr("hits")
+        replica(stack, "b", a)
+        assert asked.wait(20)
+        eventually(lambda: link_of(follower).upstream_name == "b")
         assert "may be lost" in follower.wait_replicated(timeout=20).why
 
 
