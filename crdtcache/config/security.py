@@ -1,4 +1,4 @@
-"""The arguments that guard a cluster: `secret=`, its files and its strength, and `tls=`."""
+"""The arguments that protect a cluster: `secret=`, its files and its strength, and `tls=`."""
 
 from __future__ import annotations
 
@@ -100,21 +100,21 @@ def bits(secret: bytes) -> int:
     return int((len(parts) + 2) * log2(len(set(secret)) or 1))
 
 
-def exposed(guards: tuple[bytes, ...], *, insecure: bool) -> str:
+def exposed(given: tuple[bytes, ...], *, insecure: bool) -> str:
     """Why a node with these secrets may not talk to other machines, with the cure; "" if it may."""
     if insecure:
         return ""
-    if not guards:
+    if not given:
         return (
             "anybody there could write into this cache: give secret= (the same on every node; `crdtcache secret` "
             "prints one), or insecure=True to do without"
         )
-    for kind in filter(None, map(_reference, guards)):
+    for kind in filter(None, map(_reference, given)):
         return (
             f"secret= is {kind}, which could be guessed there: give the secret itself (`crdtcache secret` prints one), "
             "or name its file in CRDTCACHE_SECRET_FILE or as secret=Path(...)"
         )
-    weakest = min(map(bits, guards))
+    weakest = min(map(bits, given))
     if weakest >= LEAST_BITS:
         return ""
     return (

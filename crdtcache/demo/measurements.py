@@ -44,20 +44,20 @@ class Latencies:
         self._regions = {service.name: service.region for service in world.services}
         self._samples: dict[tuple[str, str], list[float]] = defaultdict(list)
         self._late: dict[tuple[str, str], int] = defaultdict(int)
-        self._outages: list[Downtime] = []
+        self._downtimes: list[Downtime] = []
 
     def begin(self, place: str, at: float) -> None:
         """From `at` on, writes from or to `place` count as late."""
-        self._outages.append(Downtime(place, at, float("inf")))
+        self._downtimes.append(Downtime(place, at, float("inf")))
 
     def end(self, place: str, at: float) -> None:
         """The outage of `place` ended at `at`."""
-        self._outages = [o._replace(ended=min(o.ended, at)) if o.place == place else o for o in self._outages]
+        self._downtimes = [o._replace(ended=min(o.ended, at)) if o.place == place else o for o in self._downtimes]
 
     def add(self, source: str, target: str, sent: float, ms: float) -> None:
         """One write of the service `source` at `sent` (monotonic s) was visible at `target` `ms` later."""
         pair = self._regions[source], self._regions[target]
-        if any(self._hit(o, source, target) and o.began - ms / 1000 <= sent <= o.ended for o in self._outages):
+        if any(self._hit(o, source, target) and o.began - ms / 1000 <= sent <= o.ended for o in self._downtimes):
             self._late[pair] += 1
         else:
             self._samples[pair].append(ms)

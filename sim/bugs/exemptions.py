@@ -109,13 +109,13 @@ def t5_values_get_new_stamps() -> list[Patch]:
 @bug("followers")
 def relayed_writes_expire_late() -> list[Patch]:
     """N2: an upstream gives the writes of its followers five more seconds, whatever the clocks say."""
-    guarded = vars(FollowerRelay)["_guarded"]
+    unless_late = vars(FollowerRelay)["_unless_late"]
 
     def broken(self: FollowerRelay, key: Key, entry: Entry, reading: Reading) -> Any:
         later = entry[EXPIRES] and entry[EXPIRES] + 5_000
-        return guarded(self, key, (*entry[:EXPIRES], later, *entry[EXPIRES + 1 :]), reading)
+        return unless_late(self, key, (*entry[:EXPIRES], later, *entry[EXPIRES + 1 :]), reading)
 
-    return [Patch(FollowerRelay, "_guarded", broken)]
+    return [Patch(FollowerRelay, "_unless_late", broken)]
 
 
 @bug()

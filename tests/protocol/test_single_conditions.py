@@ -183,7 +183,7 @@ def test_the_value_of_a_follower_is_late_before_a_fast_clock_can_collect_a_delet
     relay, reading = world["a"].relay, world.reading("a")
     for drifts, state in ((1, DEAD), (3, LIVE)):
         stamp = reading.wall_ms - FAST.min_dead_age_ms + drifts * FAST.max_drift_ms << COUNTER_BITS
-        assert relay._guarded("k", live_entry(stamp, 7, 0, "v"), reading)[STATE] == state
+        assert relay._unless_late("k", live_entry(stamp, 7, 0, "v"), reading)[STATE] == state
 
 
 def test_the_call_of_a_follower_waits_for_the_writes_before_it():

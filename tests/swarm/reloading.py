@@ -22,7 +22,7 @@ def begin(simulation: Simulation, place: str, import_s: float) -> None:
         host.await_ready()
         record.ended = simulation.now
 
-    if not host._outages:
+    if not host._downtimes:
         old = host.workers
         host.workers = [Worker(worker.process.parent, start_late, host._observers) for worker in old]
         for worker in old:

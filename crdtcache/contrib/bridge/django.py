@@ -163,7 +163,7 @@ class Bridge(BaseCache):
         value = default() if callable(default) else default
         if internals.has_changed(own, began):
             return self.get(key, value, version)
-        if not self._both.add(self._name(key, version), value, (key, value, timeout, version), guards=False):
+        if not self._both.add(self._name(key, version), value, (key, value, timeout, version), may_be_lock=False):
             if (found := self.get(key, MISSING, version)) is not MISSING:
                 return found
             # The `add` failed because Redis has the key, but the lookup missed it. Store this value in both caches.

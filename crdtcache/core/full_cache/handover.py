@@ -46,7 +46,7 @@ from crdtcache.core.wire.messages import InUse, Leaving
 
 _TIMEOUT_NS = 1_000_000_000  # how long to wait for a peer's next request for a chunk, or for a lost link to return
 _DELIVERY_NS = 5_000_000_000  # how long to wait for a peer to confirm the next value that was sent to it
-_OUTAGE_NS = 30_000_000_000  # a member that was lost longer ago is not expected back in time for a drain
+_RETURN_NS = 30_000_000_000  # a member that was lost longer ago is not expected back in time for a drain
 _MOST_NAMED = 1_024
 _SUCCESSOR_NS = 4_000_000_000  # how long a follower gets to look for other replicas, become one, and connect
 
@@ -165,7 +165,7 @@ class Handover:
         if any(link.hello.region == state.region and not link.peer.leaves for link in self._links.values()):
             return False
         near = [member for member in state.members.known.values() if member.record.region == state.region]
-        return any(self._is_unreachable(member) and now_ns - member.down_ns < _OUTAGE_NS for member in near)
+        return any(self._is_unreachable(member) and now_ns - member.down_ns < _RETURN_NS for member in near)
 
     def _has_unconfirmed_writes(self) -> bool:
         """Whether no staying peer is connected, and the last one may lack writes.

@@ -109,7 +109,7 @@ class Election:
         if proposal.counted or proposal.in_register:
             self.undo = replica_calls.retract(proposal.key, *proposal.version, proposal.counted, proposal.in_register)
         #: Whether the entry may be a lock or a counter, which would keep others out if nobody undid it.
-        self.guards = proposal.in_register or proposal.version.stamp % STEP == PIN
+        self.may_be_lock = proposal.in_register or proposal.version.stamp % STEP == PIN
         self._replica = replica
         self._proposal = proposal
         self._begin_acks = acks
@@ -202,7 +202,7 @@ class ForFollower:
 
     def __init__(self, election: Election, replica: Replica) -> None:
         self.undo = election.undo
-        self.guards = election.guards
+        self.may_be_lock = election.may_be_lock
         self.step = election.step
         self.cancel = election.cancel
         self._election = election

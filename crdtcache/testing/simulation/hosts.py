@@ -126,12 +126,12 @@ class Host:
         self._size = size
         self._start = start
         self._observers = observers
-        self._outages = 1  # the crashes and deploys that keep the service down
+        self._downtimes = 1  # the crashes and deploys that keep the service down
 
     @property
     def serving(self) -> list[Worker]:
         """The workers that take requests."""
-        return [] if self._outages else [worker for worker in self.workers if worker.is_serving]
+        return [] if self._downtimes else [worker for worker in self.workers if worker.is_serving]
 
     @property
     def requests(self) -> list[Request]:
@@ -145,7 +145,7 @@ class Host:
 
     def await_ready(self) -> None:
         """Wait for that, or until the service is down again."""
-        current().wait_for(lambda: self.is_ready or self._outages, READY_S, self._observers)
+        current().wait_for(lambda: self.is_ready or self._downtimes, READY_S, self._observers)
 
     def processes(self, which: int | str | None) -> list[Process]:
         """The living processes of the service: all, the worker with this index, or the one that has the "replica"."""
@@ -158,13 +158,13 @@ class Host:
 
     def crash(self) -> None:
         """Kill all processes. The service is down until `resume`."""
-        self._outages += 1
+        self._downtimes += 1
         self._kill_all()
 
     def stop(self) -> None:
         """Stop the workers gracefully, and then kill what is left, as the end of a container does."""
-        self._outages += 1
-        if self._outages == 1:
+        self._downtimes += 1
+        if self._downtimes == 1:
             for worker in self.workers:
                 worker.stop()
         current().wait_for(lambda: all(worker.process.is_dead for worker in self.workers), _GRACE_S, self._observers)
@@ -176,15 +176,15 @@ class Host:
 
     def resume(self) -> None:
         """Undo one `crash` or `stop`. After the last one, new workers start."""
-        self._outages -= 1
-        if not self._outages:
+        self._downtimes -= 1
+        if not self._downtimes:
             supervisor = Process(self._scheduler, self.machine, "supervisor")
             self.workers = [Worker(supervisor, self._start, self._observers) for _ in range(self._size)]
 
     def replace(self, killed: Process) -> None:
         """Start a worker in place of `killed`, if that was one."""
         for index, worker in enumerate(self.workers):
-            if worker.process is killed and killed.parent is not None and not self._outages:
+            if worker.process is killed and killed.parent is not None and not self._downtimes:
                 self.workers[index] = Worker(killed.parent, self._start, self._observers)
 
 
