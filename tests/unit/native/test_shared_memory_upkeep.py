@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+from contextlib import contextmanager
 from itertools import count
 from random import Random
 
@@ -92,6 +94,34 @@ def test_writes_that_are_copied_at_once_cause_no_fill():
     for number in range(100):
         change(host, number, row(number, STAMP))
     assert host.table.shared_memory.lacking == 0
+
+
+@contextmanager
+def failing_writes(host):
+    """Each write to the ring fails, as it does when the system has no memory left."""
+    writable = os.dup(host.descriptor)
+    readable = os.open(f"/proc/self/fd/{host.descriptor}", os.O_RDONLY)
+    os.dup2(readable, host.descriptor, inheritable=False)
+    try:
+        yield
+    finally:
+        os.dup2(writable, host.descriptor, inheritable=False)
+        os.close(writable)
+        os.close(readable)
+
+
+def test_a_failed_write_leaves_no_former_value_and_the_copies_come_back():
+    keys = range(2_000)
+    host = restarted(keys)
+    host.settle()
+    with failing_writes(host):
+        change(host, 5, row(55, STAMP))
+        host.step()
+        assert lacking(host, keys) == list(keys)
+        assert not any(map(host.is_absent, keys))
+    host.settle()  # the rest of the fill that has failed
+    host.settle()
+    assert lacking(host, keys) == []
 
 
 def test_increments_cause_no_fill():
