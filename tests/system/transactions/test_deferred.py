@@ -181,6 +181,23 @@ def test_a_load_after_an_invalidation_in_the_millisecond_of_a_save_does_not_stay
         assert here.get("row") == there.get("row") == expected
 
 
+def test_a_write_during_the_second_check_of_a_save_stays(monkeypatch):
+    rechecks = []
+    monkeypatch.setattr("crdtcache.loading.transactions.after_commit.later", rechecks.append)
+    with Node(listen="127.0.0.1:0") as cache:
+        cache.writes("row")(lambda: "saved")()
+        latest = type(cache._loads).latest
+
+        def overtaken(loads, key):
+            found = latest(loads, key)
+            cache.set("row", "newer")
+            return found
+
+        monkeypatch.setattr(type(cache._loads), "latest", overtaken)
+        rechecks.pop()()
+        assert cache.get("row") == "newer"
+
+
 @pytest.mark.parametrize(
     ("statement", "writes"),
     [
