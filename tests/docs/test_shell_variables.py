@@ -76,7 +76,7 @@ def test_the_replica_gets_a_process_of_its_own(laptop):
 
 @pytest.mark.long
 def test_status_names_the_value_that_counts_and_the_one_that_loses(host):
-    [(command, shown)] = dialogues("docs/settings.md")
+    [(command, shown)] = [each for each in dialogues("docs/settings.md") if "status" in each[0]]
     warning = examples("docs/settings.md", "text")[0]
     host.variables["CRDTCACHE_URL"] += "&max_bytes=2GB"
     with host.serving(WORKER.replace("connect()", "connect(max_bytes='300MB')")):
