@@ -77,7 +77,9 @@ CALLS = {
 def test_a_finalizer_may_call_the_cache(calls, running):
     code = textwrap.dedent(SCRIPT).format(calls=CALLS[calls], running=running, rounds=1_500)
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=60, check=False)
-    assert (done.stdout.strip(), done.stderr) == ("done", "")
+    # A running node logs a clear, if it lives long enough to notice that.
+    errors = [line for line in done.stderr.splitlines() if "the whole cache was cleared" not in line]
+    assert (done.stdout.strip(), errors) == ("done", [])
 
 
 def test_what_a_finalizer_changes_is_changed_right_after():
