@@ -235,7 +235,7 @@ def _host(
         host["state"] = THIS_HOST
         host["replicas"] = running if is_absent else [own["name"], *running]
         if not is_absent:
-            _add_past(host, own, now_ms)
+            _add_past(host, own, site.members, now_ms)
     elif site.members:
         best = min(site.members, key=lambda each: (_OF_MEMBERS.index(_state(each)), -each["generation"]))
         is_forgotten = seed is not None and seed["state"] == "forgotten" and not running
@@ -245,7 +245,7 @@ def _host(
         host["lag_ms"] = best["lag_ms"] if best["connected"] else None
         host["silent_ms"] = best.get("silent_ms")
         if running:
-            _add_past(host, best, now_ms)
+            _add_past(host, best, site.members, now_ms)
         if (limit := limits.get(int(best["origin"], 16))) is not None:
             host["max_bytes"] = 0 if limit >= NEVER else limit
     elif seed is not None:
@@ -254,10 +254,11 @@ def _host(
     return host
 
 
-def _add_past(host: HostStatus, replica: _Json, now_ms: int) -> None:
-    """Show the release and the uptime of the host's `replica`. A node that does not tell its release has ""."""
-    release = replica.get("release")
-    host["release"] = "before 0.13" if release == "" else release
+def _add_past(host: HostStatus, replica: _Json, members: Sequence[_Json], now_ms: int) -> None:
+    """Show the uptime of the host's `replica`, and each release that runs there. A node that tells none has ""."""
+    told = [each.get("release") for each in (replica, *members) if each is replica or each["connected"]]
+    releases = {release or "before 0.13" for release in told if release is not None}
+    host["release"] = " and ".join(sorted(releases)) or None
     host["uptime_ms"] = max(0, now_ms - replica["generation"])
 
 

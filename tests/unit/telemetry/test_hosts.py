@@ -136,6 +136,16 @@ def test_a_healthy_pair_has_six_lines():
     ]
 
 
+def test_a_host_shows_each_release_that_runs_there():
+    status = replica(
+        member(2, "10.0.0.1:41234", release=""),
+        member(3, "10.0.0.2:7000", release="0.13.0"),
+        member(4, "10.0.0.2:41234", release="0.13.0"),
+        member(5, "10.0.0.2:41235", release="", standing="left"),
+    )
+    assert [host["release"] for host in hosts_of(status, URL)] == ["0.13.0 and before 0.13", "0.13.0"]
+
+
 def test_another_memory_limit_is_named():
     status = replica(member(2, "10.0.0.2:7000"))
     for limit, text in ((20_000_000, "20.0 MB"), (NEVER, "none")):
