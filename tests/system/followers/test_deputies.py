@@ -144,8 +144,11 @@ def test_a_slow_deputy_finishes_the_events_that_it_was_given(site):
 def test_the_workers_of_a_host_keep_its_share(host):
     with Worker(host, one_copy_per_host="process") as worker, following(worker.address) as job:
         job.on("set", lambda event: job.incr("handled"), prefix="job", scope="one")
+        link = assembly_of(job).roles.connection.upstream_link
+        eventually(lambda: link.deputy_among)
         worker("cache.on('set', lambda event: cache.incr('handled', 100), prefix='job', scope='one') and 0")
         eventually(lambda: worker("cache._assembly.state.cluster.handler_candidates()"))
+        eventually(lambda: not link.deputy_among)  # until it has heard that, it handles its own writes too
         job["job1"] = 1
         assert eventually(lambda: job.get("handled")) == 100
         job.wait_handled()
