@@ -7,6 +7,7 @@ import sys
 import threading
 import time
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from itertools import cycle
 
@@ -17,6 +18,7 @@ from crdtcache.core.follower_relay import FollowerRelay
 from crdtcache.core.spread.topology import nearest
 from crdtcache.followers import moving, spreading
 from crdtcache.node import assembly_of
+from crdtcache.runtime.waits import wait_replicated
 from crdtcache.runtime.waits.wait_replicated import AckWait
 from tests.system.followers.support import address_of, following, upstream_of
 from tests.waiting import eventually
@@ -107,6 +109,24 @@ def test_a_follower_stays_if_the_other_replica_is_distant_or_behind(stack, monke
         eventually(lambda: len(measured) >= 6)
         assert upstream_of(follower) == "a"
         assert assembly_of(follower).roles.connection.reason == ""  # no connection has ended
+
+
+def test_the_first_large_value_after_a_move_needs_no_repeated_request_for_acks(stack, monkeypatch):
+    monkeypatch.setattr(wait_replicated, "_ASK_S", 60)
+    a = replica(stack, "a")
+    follower = stack.enter_context(following(address_of(a)))
+    monkeypatch.setattr(spreading, "nearest", lambda origins, _: origins[0])
+    b = replica(stack, "b", a)
+    follower["user"] = "Ada"
+    eventually(lambda: b.get("user"))
+    monkeypatch.setattr(spreading, "nearest", lambda *_: assembly_of(b).roles.replica.origin)
+    eventually(lambda: upstream_of(follower) == "b" and not assembly_of(a).roles.replica.acks.followed)
+    assert follower.wait_replicated(to="region", timeout=10).ok  # the frontier of `a` suffices, so `a` is not asked
+    with assembly_of(b).state.lock:  # so the wait begins before the value is sent
+        follower["page"] = bytes(40_000)
+        waiting = stack.enter_context(ThreadPoolExecutor()).submit(follower.wait_replicated, to="region", timeout=10)
+        time.sleep(0.1)
+    assert waiting.result().ok
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux tells it")
