@@ -619,3 +619,21 @@ def test_pages_that_are_deleted_on_their_way_do_not_hold_up_later_ones() -> None
     world.put("a", "page", PAGE)
     world.carry(("a", "b"))
     assert visible(world, "b") == PAGE
+
+
+def test_a_write_that_loses_to_an_awaited_value_is_acknowledged_when_that_is_here() -> None:
+    world = linked("abc")
+    world.put("a", "page", "old")
+    world.run(20)
+    lost = world.put("c", "page", OTHER)
+    world.put("a", "filler", 0)  # so the next stamp of `a` is the greater one
+    world.put("a", "page", LARGE)
+    world["c"].acks.ask(world.reading("c"))
+    for source, target in ("ab", "cb", "bc"):
+        world.pump(source, target)
+        world.deliver(source, target)
+    assert visible(world, "b") == "old"
+    assert not world["c"].acks.has(world["b"].origin, lost, visible=True, asked=True)
+    world.run(100)
+    assert visible(world, "b") == LARGE
+    assert world["c"].acks.has(world["b"].origin, lost, visible=True, asked=True)

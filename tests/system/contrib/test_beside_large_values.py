@@ -87,16 +87,31 @@ def test_the_response_of_its_writer_waits_until_it_has_arrived(one_copy_per_host
         assert sim.call(lambda site: site.cache.stats()["waits_timed_out"], at=first, worker=0) == 0
 
 
+def save(number):
+    return lambda site: site.cache.set("draft", bytes([number]) + EXPORT[:1_000_000])
+
+
+def saved_number(site):
+    return site.cache.get("draft")[0]
+
+
 @pytest.mark.parametrize(("one_copy_per_host", "overwriter"), [("process", 0), ("process", 1), (False, 0)])
 def test_a_response_waits_for_a_value_that_the_next_request_overwrites_on_its_way(one_copy_per_host, overwriter):
-    def save(number):
-        return lambda site: site.cache.set("draft", bytes([number]) + EXPORT[:1_000_000])
-
     with two_hosts(one_copy_per_host) as (sim, first, second):
         sim.call(Site.post, save(0), at=first, worker=0)
         sim.request(lambda site: (sleep(0.05), save(2)(site)), at=first, worker=overwriter)
         sim.call(Site.post, save(1), at=first, worker=0)
-        assert sim.call(lambda site: site.cache.get("draft")[0], at=second) in (1, 2)
+        assert sim.call(saved_number, at=second) in (1, 2)
+
+
+@pytest.mark.parametrize("further", [{}, {"saves": 1}], ids=["alone", "in a batch"])
+def test_a_response_waits_for_a_value_that_is_overwritten_before_it_is_sent(further):
+    with two_hosts() as (sim, first, second):
+        sim.call(Site.post, save(0), at=first, worker=0)
+        sim.fault("stall", first, 0.1, process="replica")
+        sim.request(lambda site: (sleep(0.01), save(2)(site)), at=first, worker=1)
+        sim.call(Site.post, lambda site: (site.cache.update(further), save(1)(site)), at=first, worker=0)
+        assert sim.call(saved_number, at=second) == 2
 
 
 def test_a_value_that_is_queued_behind_that_of_another_worker_is_awaited_too():
