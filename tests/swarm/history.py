@@ -75,6 +75,7 @@ class Start(NamedTuple):
     host: str
     began: float
     ended: float
+    error: Exception | None = None
 
 
 class Trouble(NamedTuple):

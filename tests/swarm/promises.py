@@ -150,6 +150,11 @@ class Promises:
         cuts = [each for each in self.of_replicas(incr) if each.kind == "power"]
         return any(each.began <= incr.ended and incr.began <= each.began + LEASE_S for each in cuts)
 
+    def may_wait_at_a_paused_replica(self, incr: Call, read: Call) -> bool:
+        """Whether `incr` was made within the lease of a paused replica, and `read` before that has recovered."""
+        pauses = [each for each in self.of_replicas(incr) if each.kind == "pause"]
+        return any(incr.began <= each.began + LEASE_S and read.began <= each.ended + RECOVERY_S for each in pauses)
+
     def may_have_dropped_a_folder(self, read: Call) -> bool:
         """Whether all hosts have had full disks, and restarted with folders that lack writes."""
         restarts = [each for each in self.of_hosts(0, read.ended) if each.kind in RESTARTS]

@@ -20,10 +20,23 @@ from tests.swarm.history import Start
 from tests.swarm.plan import PARTITION_TTL
 
 world = outside.current
-began = world.now()
-node = cache.node.start() if world.set_up.django else crdtcache.connect()
-world.starts.append(Start(current().process.machine.name, began, world.now()))
 
+
+def _connect(retries):
+    """After a failed start, the service tries again, as under systemd. `times.of_starts` judges the failure."""
+    start = functools.partial(Start, current().process.machine.name, world.now())
+    try:
+        connected = cache.node.start() if world.set_up.django else crdtcache.connect()
+    except crdtcache.ConfigError as error:
+        if not retries:
+            raise
+        world.starts.append(start(world.now(), error.with_traceback(None)))
+        return _connect(retries - 1)
+    world.starts.append(start(world.now()))
+    return connected
+
+
+node = _connect(retries=2)  # no plan kills more replicas in one start
 apps = Apps(sys.modules[__name__])
 made_by_tours = {}
 sessions = Sessions(node, ttl=world.set_up.session_ttl)

@@ -453,6 +453,34 @@ def test_among_following_hosts_only_a_silent_replica_exempts_a_read_and_only_bri
     assert rules(9.5) == ["a log-out is final"]
 
 
+@pytest.mark.parametrize(
+    ("counted_at", "read_at", "is_exempt"), [(6, 10, True), (6, 14.5, False), (9.5, 10.5, False), (3, 10, False)]
+)
+def test_an_increment_may_wait_at_a_paused_replica_until_that_goes_on(counted_at, read_at, is_exempt):
+    calls = [call(counted_at, 1, "incr", 4), call(read_at, 2, "count", result=0)]
+    rules = broken(calls, Trouble("pause", "eu-3", 5, 11), n=2, replicas=2)
+    assert rules == ([] if is_exempt else ["increments add up"])
+
+
+@pytest.mark.parametrize(
+    ("how", "second_at", "read_at", "is_exempt"),
+    [("written", 1.005, 2, True), ("written", 1.005, 2.6, False), ("written", 1.1, 2, False), ("tag", 1.005, 2, False)],
+)
+def test_only_the_row_of_an_overlapped_save_may_stay_and_only_until_its_recheck(how, second_at, read_at, is_exempt):
+    changes = [call(1, 1, "change", how, result=1), call(second_at, 2, "change", how, result=2)]
+    rules = broken([*changes, call(read_at, 3, "load", how, result=(1, 1.006))])
+    assert rules == ([] if is_exempt else ["an invalidation beats an older load"])
+
+
+@pytest.mark.parametrize(
+    ("trouble", "holds"),
+    [(replica_killed(2, 6.5), True), (replica_killed(2, 5), False), (replica_killed(1, 6.5), False), (STALL, False)],
+)
+def test_a_connect_may_fail_only_if_its_own_replica_is_killed_meanwhile(trouble, holds):
+    checks = times.of_starts([Start("eu-2", 6, 7, ValueError())], Promises(SetUp(**SHARING), [trouble]))
+    assert all(check.holds for check in checks) == holds
+
+
 @pytest.mark.parametrize(("other", "is_judged"), [(Trouble("power", "eu-1", 0, 30), True), (STALL, False)])
 def test_only_a_fault_of_its_own_host_may_delay_a_reload(other, is_judged):
     troubles = [other, Trouble("reload", "eu-2", 6, 16)]

@@ -30,7 +30,7 @@ def checks(calls, promises):
         if _is_of_an_outage(read, counted, promises):
             continue
         for incr in made:
-            if promises.may_be_sent_to_a_dead_replica(incr):
+            if promises.may_be_sent_to_a_dead_replica(incr) or promises.may_wait_at_a_paused_replica(incr, read):
                 continue
             if promises.must_see(read, incr) and not any(promises.may_remove(clear, incr, read) for clear in clears):
                 yield Check("increments add up", incr in counted, (incr, read))

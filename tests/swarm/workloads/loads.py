@@ -13,6 +13,7 @@ from tests.swarm.plan import KILLS, PARTITION_TTL, region_of
 from tests.swarm.promises import SPREAD_S
 
 _RULES = {"change": "an invalidation beats an older load", "clear": "a clear beats an older load"}
+_RECHECK_S = 1
 
 
 def requests(clients):
@@ -49,10 +50,22 @@ def checks(calls, promises):
         for change in answered(calls, "change", "clear", key=read.key):
             # Clocks order a load and an invalidation of different processes, as they order two writes.
             is_a_tie = 0 <= change.began - queried <= 2 * promises.clock_error(change.ended)
+            if _awaits_a_recheck(read, change, calls):
+                continue
             if promises.must_see(read, change) and not is_a_tie:
                 yield Check(_RULES[change.name], revision >= change.result, (change, read))
             elif promises.must_see_or_miss(read, change) and not is_a_tie and not joins_a_run(read, calls):
                 yield Check("no result is kept without a lease", revision >= change.result, (change, read))
+
+
+def _awaits_a_recheck(read, change, calls):
+    """Whether `read` has the row of a `writes` that `change` overlapped, before its recheck (docs/regions.md)."""
+    saves = [save for save in answered(calls, "change", key=read.key) if save.args[1:] == ("written",)]
+    return any(
+        save.began <= change.ended and change.began <= save.ended and read.began <= save.ended + _RECHECK_S + SPREAD_S
+        for save in saves
+        if save.result == read.result[0]
+    )
 
 
 def joins_a_run(read, calls):

@@ -59,6 +59,9 @@ def checks(calls, promises):
 def of_starts(starts, promises):
     for start in starts:
         stops = [each for each in promises.troubles(start.began, start.ended) if each.strikes(start.host)]
+        if start.error is not None:
+            is_killed = any(each.kind == "kill" and each.is_an_outage and each.began >= start.began for each in stops)
+            yield Check("connect fails only if its replica is killed meanwhile", is_killed, (start,))
         if all(each.kind not in ("pause", "stutter", "stall") or each.is_an_outage for each in stops):
             yield Check("connect returns in time", start.ended - start.began <= _CONNECT_S + _SLACK_S, (start,))
 
