@@ -464,7 +464,7 @@ def test_an_increment_may_wait_at_a_paused_replica_until_that_goes_on(counted_at
 
 @pytest.mark.parametrize(
     ("how", "second_at", "read_at", "is_exempt"),
-    [("written", 1.005, 2, True), ("written", 1.005, 2.6, False), ("written", 1.1, 2, False), ("tag", 1.005, 2, False)],
+    [("written", 1.005, 2, True), ("written", 1.005, 2.3, False), ("written", 1.1, 2, False), ("tag", 1.005, 2, False)],
 )
 def test_only_the_row_of_an_overlapped_save_may_stay_and_only_until_its_recheck(how, second_at, read_at, is_exempt):
     changes = [call(1, 1, "change", how, result=1), call(second_at, 2, "change", how, result=2)]

@@ -13,7 +13,7 @@ from tests.swarm.plan import KILLS, PARTITION_TTL, region_of
 from tests.swarm.promises import SPREAD_S
 
 _RULES = {"change": "an invalidation beats an older load", "clear": "a clear beats an older load"}
-_RECHECK_S = 1
+_RECHECKED_S = 1.25  # a second after the save, and the way of the delete
 
 
 def requests(clients):
@@ -62,7 +62,7 @@ def _awaits_a_recheck(read, change, calls):
     """Whether `read` has the row of a `writes` that `change` overlapped, before its recheck (docs/regions.md)."""
     saves = [save for save in answered(calls, "change", key=read.key) if save.args[1:] == ("written",)]
     return any(
-        save.began <= change.ended and change.began <= save.ended and read.began <= save.ended + _RECHECK_S + SPREAD_S
+        save.began <= change.ended and change.began <= save.ended and read.began <= save.ended + _RECHECKED_S
         for save in saves
         if save.result == read.result[0]
     )
