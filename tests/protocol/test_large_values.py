@@ -633,7 +633,32 @@ def test_a_write_that_loses_to_an_awaited_value_is_acknowledged_when_that_is_her
         world.pump(source, target)
         world.deliver(source, target)
     assert visible(world, "b") == "old"
+    assert not world["b"].report.has_seen(lost)
     assert not world["c"].acks.has(world["b"].origin, lost, visible=True, asked=True)
     world.run(100)
     assert visible(world, "b") == LARGE
+    assert world["b"].report.has_seen(lost)
     assert world["c"].acks.has(world["b"].origin, lost, visible=True, asked=True)
+
+
+@pytest.mark.parametrize("frames_ahead", [1, 2, 3, 4])
+def test_a_value_that_was_never_sent_is_not_acknowledged_with_an_earlier_one(frames_ahead: int) -> None:
+    def carry(source: str, target: str) -> None:
+        world.pump(source, target)
+        world.deliver(source, target)
+
+    world = linked()
+    world.put("a", "page", LARGE[:6_000])
+    for _ in range(frames_ahead):
+        carry("a", "b")
+    unsent = world.put("a", "page", OTHER)
+    world.put("a", "page", LARGE)
+    world["a"].acks.ask(world.reading("a"))
+    for _ in range(200):
+        carry("a", "b")
+        carry("b", "a")
+        if world["a"].acks.has(world["b"].origin, unsent, visible=True, asked=True):
+            break
+    else:
+        pytest.fail("no ack has come")
+    assert visible(world, "b") == LARGE
