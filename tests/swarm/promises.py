@@ -151,7 +151,10 @@ class Promises:
         return any(each.began <= incr.ended and incr.began <= each.began + LEASE_S for each in cuts)
 
     def may_wait_at_a_paused_replica(self, incr: Call, read: Call) -> bool:
-        """Whether `incr` was made within the lease of a paused replica, and `read` before that has recovered."""
+        """Whether `incr` was made within the lease of a paused replica, and `read` before that has recovered.
+
+        That replica may be the only one to have it, because a follower repeats no increment.
+        """
         pauses = [each for each in self.of_replicas(incr) if each.kind == "pause"]
         return any(incr.began <= each.began + LEASE_S and read.began <= each.ended + RECOVERY_S for each in pauses)
 

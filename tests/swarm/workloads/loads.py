@@ -50,7 +50,7 @@ def checks(calls, promises):
         for change in answered(calls, "change", "clear", key=read.key):
             # Clocks order a load and an invalidation of different processes, as they order two writes.
             is_a_tie = 0 <= change.began - queried <= 2 * promises.clock_error(change.ended)
-            if _awaits_a_recheck(read, change, calls):
+            if change.name == "change" and _awaits_a_recheck(read, change, calls):
                 continue
             if promises.must_see(read, change) and not is_a_tie:
                 yield Check(_RULES[change.name], revision >= change.result, (change, read))
