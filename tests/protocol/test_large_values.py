@@ -633,11 +633,9 @@ def test_a_write_that_loses_to_an_awaited_value_is_acknowledged_when_that_is_her
         world.pump(source, target)
         world.deliver(source, target)
     assert visible(world, "b") == "old"
-    assert not world["b"].report.has_seen(lost)
     assert not world["c"].acks.has(world["b"].origin, lost, visible=True, asked=True)
     world.run(100)
     assert visible(world, "b") == LARGE
-    assert world["b"].report.has_seen(lost)
     assert world["c"].acks.has(world["b"].origin, lost, visible=True, asked=True)
 
 

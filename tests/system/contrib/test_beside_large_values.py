@@ -30,9 +30,9 @@ class Site:
 
 
 @contextmanager
-def two_hosts(one_copy_per_host="process", rate=2_500_000):
+def two_hosts(one_copy_per_host="process", rate=2_500_000, regions=("node",)):
     workers = 2 if one_copy_per_host else 1
-    with Simulation(Site, 2, workers=workers, one_copy_per_host=one_copy_per_host) as sim:
+    with Simulation(Site, 2, regions=regions, workers=workers, one_copy_per_host=one_copy_per_host) as sim:
         sim.fault("throttle", sim.hosts[0], 40, by=rate)
         sim.fault("delay", sim.hosts[0], 40, by=0.002)
         sleep(1)
@@ -143,3 +143,24 @@ def test_that_wait_ends_soon_after_the_other_host_has_stopped():
         sim.fault("pause", second, 15)
         sleep(5)
         assert exporting.result is not None
+
+
+@ROLES
+def test_a_value_that_is_always_overwritten_on_its_way_starves_no_wait(one_copy_per_host):
+    def rewrite(site):
+        for number in range(14):
+            site.cache.set("draft", bytes([number]) + EXPORT[:2_500_000])
+            sleep(1)
+
+    def order(site):
+        version = site.cache.set("order", "paid")
+        return version, site.cache.wait_replicated(to="all").ok
+
+    with two_hosts(one_copy_per_host, rate=1_000_000, regions=("eu", "us")) as (sim, first, second):
+        sim.call(lambda site: (save(99)(site), site.cache.wait_replicated(to="all")), at=first, worker=0)
+        sim.request(rewrite, at=first, worker=0)
+        sleep(1.5)
+        version, is_confirmed = sim.call(order, at=first, worker=0)
+        assert is_confirmed
+        assert sim.call(lambda site: site.cache.get("draft", b"")[:1], at=second) not in (bytes([99]), bytes([0]))
+        assert sim.call(lambda site: site.cache.wait_seen(version, 0.1), at=second)
