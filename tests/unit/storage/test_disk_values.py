@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
-from crdtcache import Node
-from crdtcache.core.full_cache.refetch import DiskReads
+from crdtcache import Node, Tuning
+from crdtcache.core.full_cache.refetch import DiskReads, Refetch
 from crdtcache.node import assembly_of
 from crdtcache.process.files import RandomAccessFile
 from crdtcache.storage.value_log.reader_thread import DiskValues
@@ -134,14 +134,16 @@ def test_a_key_is_not_forgotten_with_a_value_that_it_had_before(tmp_path):
 
 
 @pytest.mark.thorough
-def test_the_index_of_evicted_keys_leaves_a_quarter_of_the_memory_for_values(tmp_path):
+def test_the_index_of_evicted_keys_leaves_a_quarter_of_the_memory_for_values(tmp_path, monkeypatch):
+    monkeypatch.setattr(Refetch, "__bool__", lambda _: False)  # a value that fills free memory outlasts a round unread
+    eager = Tuning(sweep_ms=1)  # or a quick machine ends its writes before the first round of the second process
     with Node(listen=None, control=False, maxsize=None, max_bytes="1MB", path=tmp_path) as node:
         node.update(dict.fromkeys(range(20_000), "x" * 200))
         eventually(lambda: node.stats()["bytes"] <= 1_000_000)
         assert len(node) > 500
         assert node.stats()["visible"] < 5_000
         evicted = sorted(key for key in node._assembly.reader.known_keys() if key not in node)
-    with Node(listen=None, control=False, maxsize=None, max_bytes="1MB", path=tmp_path) as node:
+    with Node(listen=None, control=False, maxsize=None, max_bytes="1MB", path=tmp_path, tuning=eager) as node:
         assert sum(node.fetch(key) is not None for key in evicted[-200:]) > 150, "the old values are still on disk"
         were_read = evicted[-200:]
         node.update(dict.fromkeys(range(20_000, 28_000), "x" * 200))
