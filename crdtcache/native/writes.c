@@ -167,7 +167,7 @@ static bool evict(FastPath *fast, Table *table)
     return conclude(fast, displaced, status);
 }
 
-/* Store and note one write, which is a loaded value if it has an `as_of`.
+/* Store and note one write, which is a loaded value if it has an `as_of`. Its `stamp` holds the kind.
  * No Python code runs between the last check of the permit and the end. */
 static bool store(FastPath *fast, PyObject *key, Entry *entry, int64_t now_ms)
 {
@@ -176,7 +176,7 @@ static bool store(FastPath *fast, PyObject *key, Entry *entry, int64_t now_ms)
         return false;
     Table *table = table_of(fast);
     Permit *permit = &fast->permit;
-    uint64_t stamp = Py_MAX((permit->last | (permit->step - 1)) + 1, (uint64_t)now_ms << permit->shift);
+    uint64_t stamp = Py_MAX((permit->last | (permit->step - 1)) + 1, (uint64_t)now_ms << permit->shift) | entry->stamp;
     if (stamp <= permit->last)
         return false;
     uint64_t as_of = entry->as_of;
@@ -224,7 +224,8 @@ static PyObject *write_value(FastPath *fast, PyObject *key, PyObject *value, PyO
     if (!request_permit(fast) || (span = span_of(fast, ttl)) < 0)
         return NULL;
     key = is_plain_key(key, fast->longest_key) ? Py_NewRef(key) : PyObject_CallOneArg(fast->objects[AS_KEY], key);
-    PyObject *stored = entry->value = key != NULL && is_key(key) ? stored_form(fast, value) : NULL;
+    PyObject *stored = entry->value = key == NULL || !is_key(key) ? NULL
+                                      : entry->stamp ? Py_NewRef(value) : stored_form(fast, value);
     bool is_stored = stored != NULL && fast_now(fast, &now_ms) && 0 < now_ms && now_ms < 1000 * LONGEST_SPAN_S;
     entry->state = LIVE;
     entry->expires = is_stored && span ? now_ms + span + extra_ms : 0;
@@ -235,15 +236,18 @@ static PyObject *write_value(FastPath *fast, PyObject *key, PyObject *value, PyO
     return stored;
 }
 
-/* put_loaded(key, value, ttl, as_of, extra_ms): the stored form of the value, or MISSING to decline. */
+/* put_loaded(key, value, ttl, as_of, extra_ms, kind): the stored form of the value, or MISSING to decline.
+ * With a `kind` (`entry.kind_of`), the value is an envelope, and is stored as it is. */
 PyObject *fast_put_loaded(FastPath *fast, PyObject *arguments)
 {
     PyObject *key, *value, *ttl, *stored = NULL;
-    unsigned long long as_of;
+    unsigned long long as_of, kind = 0;
     long long extra_ms;
-    if (!PyArg_ParseTuple(arguments, "OOOKL:put_loaded", &key, &value, &ttl, &as_of, &extra_ms))
+    if (!PyArg_ParseTuple(arguments, "OOOKL|K:put_loaded", &key, &value, &ttl, &as_of, &extra_ms, &kind))
         return NULL;
-    Entry entry = {.as_of = as_of};
+    if (kind && (!Py_IS_TYPE(value, FORMAT_OF(fast)->packed) || weight(value) > fast->largest_value))
+        return Py_NewRef(fast->objects[MISSING]);
+    Entry entry = {.as_of = as_of, .stamp = kind};
     bool needs_jitter = fast->jitter && ttl != fast->objects[DEFAULT_TTL]; /* a `set` with a ttl has none */
     if (as_of && !needs_jitter && 0 <= extra_ms && extra_ms < 1000 * LONGEST_SPAN_S)
         stored = write_value(fast, key, value, ttl, extra_ms, &entry);
