@@ -8,7 +8,7 @@ from crdtcache.cache import tags
 from crdtcache.core.clock import FINAL, stamp_ms
 from crdtcache.core.entry import EXPIRES, ORIGIN, STAMP, TOUCH
 from crdtcache.followers.protocol import messages
-from crdtcache.followers.protocol.extensions import Extension
+from crdtcache.followers.protocol.extensions import REPORT_KEEPALIVES, Extension
 from crdtcache.followers.protocol.messages import EXTEND, Broken
 from crdtcache.values.tag_envelope import wrap
 from tests.protocol.following import cluster
@@ -44,8 +44,8 @@ def read(worker, key="k"):
 
 
 def expiries(world, key="k"):
-    """The expiries of `key` on the replicas after the next keepalive. None stands for no visible entry."""
-    world.run(2 * world.tuning.keepalive_ms)
+    """The expiries of `key` on the replicas after the next report. None stands for no visible entry."""
+    world.run((REPORT_KEEPALIVES + 1) * world.tuning.keepalive_ms)
     entries = [world[name].operations.entry(key, world.reading(name)) for name in world.nodes]
     return {entry and entry[EXPIRES] for entry in entries}
 

@@ -30,6 +30,10 @@ MOST_AT_ONCE: Final = 256
 _MOST_UNSENT: Final = 4_096
 # A sent extension is kept for so long, in case its replica dies before a peer or the disk has the touch.
 _KEPT_MS: Final = 10_000
+#: A worker reports its extensions and its used keys at every so many keepalives.
+REPORT_KEEPALIVES: Final = 5
+# An entry with a shorter life is extended at the next keepalive. Its margin, a 30th, is less than two reports.
+_LEAST_LIFE_MS: Final = 310_000
 
 
 class Extension(NamedTuple):
@@ -56,7 +60,7 @@ class Extension(NamedTuple):
 class NotedExtensions:
     """The extensions that a worker leaves to its replica, the latest of each key. Callers hold the node's lock."""
 
-    __slots__ = ("_max_drift_ms", "_sent", "_unsent", "are_due")
+    __slots__ = ("_max_drift_ms", "_sent", "_unsent", "are_due", "are_pressing")
 
     def __init__(self, max_drift_ms: int) -> None:
         self._max_drift_ms = max_drift_ms
@@ -64,6 +68,8 @@ class NotedExtensions:
         self._sent: dict[Key, tuple[int, Extension]] = {}  # each with the time at which it was sent, the oldest first
         #: Whether the unsent ones leave with the next frame that can take them.
         self.are_due = False
+        #: Whether they must leave with the next keepalive, and cannot wait for the next report.
+        self.are_pressing = False
 
     @property
     def has_room(self) -> bool:
@@ -73,6 +79,8 @@ class NotedExtensions:
     def note(self, extension: Extension) -> None:
         """Keep `extension` until the next `hurry`."""
         self._unsent[extension.key] = extension
+        if extension.expires_at - extension.read_ms < _LEAST_LIFE_MS or len(self._unsent) >= MOST_AT_ONCE:
+            self.are_pressing = True
 
     def shown(self, key: Key, entry: Entry) -> Entry:
         """`entry` with the expiry that the replica will give it for a read in this process."""
@@ -85,6 +93,7 @@ class NotedExtensions:
     def hurry(self) -> None:
         """Let all that are noted leave with the next frame."""
         self.are_due = bool(self._unsent)
+        self.are_pressing = False
 
     def take(self, wall_ms: int, but: Container[Key | None]) -> list[Extension]:
         """Mark as sent the extensions for one request, and return them. Those of the keys in `but` stay due."""
