@@ -7,7 +7,7 @@ import re
 from packaging.version import Version
 
 import crdtcache
-from sim.engine.releases import RELEASES
+from sim.engine.releases import LAST, RELEASES
 from tests.pages import PAGES, TOP, rows
 
 RELEASE = r"""["']\d+\.\d+\.\d+["']"""
@@ -25,7 +25,8 @@ def test_the_changelog_has_each_release_and_begins_with_this_one():
         r"^## (\d+\.\d+\.\d+)", PAGES["docs/changelog.md"] + PAGES["docs/archive/releases.md"], re.MULTILINE
     )
     assert headings == sorted(headings, key=Version, reverse=True)
-    assert headings[0] == Version(crdtcache.__version__).base_version
+    own = Version(crdtcache.__version__)
+    assert headings[0] in (own.base_version, LAST if own.is_devrelease else None)
     assert {*RELEASES} - {*headings} == {"0.2.0"}, "only the first release changed nothing"
 
 

@@ -6,6 +6,7 @@ control_link        the handshake and the control messages of one connection
 address_directory   which member is at which address
 redial              when to connect to which address; `crdtcache.network` carries that out
 handlers            which members take a share of the events
+old_nodes           whether a process of 0.13.0 may run in the cluster
 clock_correction    corrects a wrong clock by those of the peers
 readiness           when a new replica may take traffic
 pauses              catches up after the process was frozen
