@@ -130,16 +130,17 @@ class Conditions:
         """Report that the driver has raised `error`."""
         self.begin("network", "the network of this node failed and is started again", lasts_s=PASSING_S, error=error)
 
-    def note_break(self, origin: int, name: str) -> None:
+    def note_break(self, origin: int, name: str, why: str = "") -> None:
         """Count the loss of the link to a process. A link that always returns at once would else look healthy."""
         now = time.monotonic()
         self._breaks.append((origin, now))
         count = sum(each == origin and now - at_s < PASSING_S for each, at_s in list(self._breaks))
         if count >= _FLAPS:
+            last = f"; the last time: {why}" if why else ""
             self.begin(
                 f"flapping {name}",
-                f"the link to {name} keeps breaking ({count} times in a minute), which delays writes that have no "
-                "other way: check the path for packet loss, resets or an MTU below 1280, and both processes for stalls",
+                f"the link to {name} keeps breaking ({count} times in a minute{last}), which delays writes that have "
+                "no other way: see the log there, and look for packet loss, resets, an MTU below 1280, and stalls",
                 lasts_s=PASSING_S,
             )
 
