@@ -4,17 +4,19 @@ from __future__ import annotations
 
 import re
 from importlib.util import find_spec
+from pathlib import Path
 from typing import Final
-from urllib.parse import parse_qsl, unquote, urlsplit
+from urllib.parse import parse_qsl, quote, unquote, unquote_plus, urlsplit
 
 from crdtcache.errors import ConfigError
 
 _TIMEOUTS: Final = ("socket_timeout", "socket_connect_timeout")
-_TLS: Final = ("ssl_ca_certs", "ssl_certfile", "ssl_keyfile", "ssl_cert_reqs", "ssl_check_hostname")
+_FILES: Final = ("ssl_ca_certs", "ssl_certfile", "ssl_keyfile")
+_TLS: Final = (*_FILES, "ssl_cert_reqs", "ssl_check_hostname")
 
 
 def read_overflow(url: object, name: str) -> str:
-    """`url`, if redis-py is installed and can use it. Raises `ConfigError`, the caller's fault."""
+    """`url` with absolute paths, if redis-py is installed and can use it. Raises `ConfigError`, the caller's fault."""
     if isinstance(url, str) and "sentinel" in url.partition("://")[0].lower():
         raise ConfigError(f"{name}= does not support Sentinel: give the URL of the primary, or of a Redis Cluster")
     if not isinstance(url, str) or not _is_readable(url):
@@ -30,7 +32,16 @@ def read_overflow(url: object, name: str) -> str:
             raise ConfigError(f"{name}= needs a positive number of seconds for its {option}")
     if find_spec("redis") is None:
         raise ConfigError(f"{name}= needs redis-py: pip install 'crdtcache[overflow]'")
-    return url
+    start, mark, query = url.partition("?")
+    return start + mark + "&".join(map(_with_absolute_path, query.split("&")))
+
+
+def _with_absolute_path(parameter: str) -> str:
+    """The files are read at each connection, and the replica process has another working directory."""
+    option, _, text = parameter.partition("=")
+    path = Path(unquote_plus(text))
+    is_relative = option in _FILES and text and not path.is_absolute()
+    return f"{option}={quote(str(path.absolute()))}" if is_relative else parameter
 
 
 def _is_readable(url: str) -> bool:
