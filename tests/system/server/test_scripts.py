@@ -40,6 +40,12 @@ def child_of(node):
 
 
 class TestUse:
+    @pytest.mark.parametrize("protocol", [2, 3])
+    def test_big_numbers_and_verbatim_strings_are_returned(self, shared, protocol):
+        script = "return {{big_number='123'}, {verbatim_string={format='txt', string='a b'}}}"
+        with Peer(shared[1], protocol) as peer:
+            assert peer.ask("EVAL", script, 0) == [b"123", b"a b"]
+
     def test_a_script_is_atomic_for_clients_and_threads_of_its_node(self, shared, client):
         cache, port = shared
         double = "local n = redis.call('get', 'n'); redis.call('set', 'n', n + 1); return redis.call('get', 'n') - n"

@@ -42,6 +42,7 @@ local function write(value, version, spoken)
         local at, count = #out + 1, 0
         local err, ok, double = rawget(items, "err"), rawget(items, "ok"), rawget(items, "double")
         local map, set = rawget(items, "map"), rawget(items, "set")
+        local big, verbatim = rawget(items, "big_number"), rawget(items, "verbatim_string")
         out[at] = "" -- the header, once the items are counted
         if type(err) == "string" then
             out[at] = line("-", err)
@@ -49,6 +50,11 @@ local function write(value, version, spoken)
             out[at] = line("+", ok)
         elseif type(double) == "number" then
             out[at] = version == 2 and bulk(format("%.17g", double)) or format(",%.17g\r\n", double)
+        elseif type(big) == "string" then
+            out[at] = version == 2 and bulk((gsub(big, "[\r\n]", " "))) or line("(", big)
+        elseif type(verbatim) == "table" and type(verbatim.format) == "string" and type(verbatim.string) == "string" then
+            local text = sub(verbatim.format .. "   ", 1, 3) .. ":" .. verbatim.string
+            out[at] = version == 2 and bulk(verbatim.string) or "=" .. sub(bulk(text), 2)
         elseif type(map) == "table" then
             for name, each in next, map do
                 append(name, depth + 1)
