@@ -53,8 +53,12 @@ class TLS:
     """Certificates of your own authority, for a cluster that has one (cert-manager, SPIFFE).
 
     `ca`: the file of the authorities that are accepted. `cert`: this node's certificate, with those between it and the
-    authority. `key`: its private key. All three are PEM, and are read again when they change. `names`: which names a
-    peer's certificate may have, with * for any text; left out, those of the node's own certificate.
+    authority. `key`: its private key. All three are PEM, and are read again when they change. A certificate must allow
+    both serverAuth and clientAuth, and `ca` must have the root.
+
+    `names`: a peer's certificate must be for one of these host names, URIs or IP addresses. Case counts only in the
+    path of a URI. A * stands for any text without a dot, and `["*"]` accepts any name. If you leave it out, the peer
+    must share a name with the node's own certificate. Localhost and IP addresses then count only if that has no other.
 
     >>> tls = TLS(ca="ca.crt", cert="tls.crt", key="tls.key", names=["*.cache.example"])
     >>> Node(["10.0.0.1"], tls=tls).status()["settings"]["insecure"]

@@ -1,4 +1,4 @@
-"""Who may link: the `handshake` with its messages in `hello`, and `tls` with its `credentials` and `certificates`.
+"""Who may link: the `handshake` with its messages in `hello`, and `tls` with `credentials`, `certificates` and `names`.
 
 A worker dials without trio, so it uses only `hello`, `tls_codec` and `credentials`. The threat model is in
 docs/security.md.

@@ -5,6 +5,7 @@ from __future__ import annotations
 import ssl
 
 from crdtcache.network.framing import HEADER, FrameTooLong
+from crdtcache.network.security.credentials import Context
 from crdtcache.process.fork_hooks import unforked
 
 _RECORD_BYTES = 16_384  # the most data in one record of TLS
@@ -20,9 +21,7 @@ class TlsCodec:
 
     _broken: type[Exception] = ConnectionResetError  # what `decrypted` raises
 
-    def __init__(
-        self, context: ssl.SSLContext, *, server: bool, session: ssl.SSLSession | None, opening: bytes
-    ) -> None:
+    def __init__(self, context: Context, *, server: bool, session: ssl.SSLSession | None, opening: bytes) -> None:
         self.alert = ""
         self._has_heard = False
         self._coming, self._going = ssl.MemoryBIO(), ssl.MemoryBIO()
@@ -57,7 +56,7 @@ class TlsCodec:
     @property
     def certificate(self) -> bytes:
         """The other side's certificate in DER, after the handshake."""
-        return self._tls.getpeercert(binary_form=True) or b""
+        return self._tls.getpeercert(True) or b""
 
     def encrypted(self, data: bytes | bytearray | memoryview) -> bytes:
         """The bytes to send for `data`. The caller keeps the process from forking meanwhile. Raises `ssl.SSLError`."""

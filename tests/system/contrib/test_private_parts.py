@@ -1,5 +1,6 @@
 """Each test fails when a library changes a part that docs/platforms.md lists."""
 
+import _ssl
 import abc
 import asyncio
 import contextvars
@@ -316,4 +317,5 @@ def test_cpython(tmp_path, monkeypatch):
     assert needed("half_imported").was_initializing
     del sys.modules["half_imported"]
     assert [name for name in vars(abc.ABC) if not name.startswith("__")] == ["_abc_impl"]
+    assert "_wrap_bio" in vars(_ssl._SSLContext)
     assert list(vars(enum.Enum("Label", ["SPAM"]))["_member_map_"]) == ["SPAM"]

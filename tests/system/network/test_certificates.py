@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 import sys
 from functools import partial
@@ -73,3 +74,12 @@ def test_status_names_changed_files_that_cannot_be_read_until_they_can(authority
         assert join(node)
         certificate.write_text(whole)
         assert not join(node)
+
+
+def test_an_openssl_without_ed25519_is_explained(tmp_path):
+    sections = "openssl_conf=a\n[a]\nssl_conf=b\n[b]\nsystem_default=c\n[c]\nSignatureAlgorithms=ECDSA+SHA256\n"
+    (tmp_path / "openssl.cnf").write_text(sections)
+    code = "from crdtcache.network.security.certificates import from_secrets; from_secrets((b'a',), 'shop')"
+    environment = {**os.environ, "OPENSSL_CONF": str(tmp_path / "openssl.cnf")}
+    ended = subprocess.run([sys.executable, "-c", code], env=environment, capture_output=True, text=True, check=False)
+    assert "ConfigError: secret= needs TLS 1.3 with Ed25519" in ended.stderr

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import ssl
 import tempfile
 from datetime import UTC, datetime, timedelta
 
@@ -13,12 +14,19 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.x509.oid import NameOID
 
 from crdtcache import Node
+from crdtcache.config.addresses import Address
 from crdtcache.config.security import TLS, bits, exposed, new_secret
 from crdtcache.errors import ConfigError
 from crdtcache.network.security.certificates import FromFiles, from_secrets
 from crdtcache.network.security.hello import Refused
 from tests.system.network.support import Party, running
 from tests.unit.network.test_handshake import HELLO, OTHER, meet
+
+
+def general_name(text):
+    if ip := Address(text, 0).ip:
+        return x509.IPAddress(ip)
+    return x509.UniformResourceIdentifier(text) if "://" in text else x509.DNSName(text)
 
 
 class Authority:
@@ -44,7 +52,7 @@ class Authority:
             .add_extension(x509.BasicConstraints(ca=not names, path_length=None), critical=True)
         )
         if names:
-            kinds = [x509.UniformResourceIdentifier(n) if "://" in n else x509.DNSName(n) for n in names]
+            kinds = list(map(general_name, names))
             builder = builder.add_extension(x509.SubjectAlternativeName(kinds), critical=True)
         return builder.sign(self.key, None)
 
@@ -87,6 +95,57 @@ async def test_accepted_identities_may_be_patterns(authority):
     one = authority.issue("spiffe://prod/shop/one", accepts=["spiffe://prod/shop/*"], file="one")
     two = authority.issue("spiffe://prod/shop/two", accepts=["spiffe://prod/shop/*"], file="two")
     assert await join(one, two) == (OTHER, HELLO)
+
+
+@pytest.mark.parametrize(
+    ("own", "accepts", "theirs", "is_accepted"),
+    [
+        ("a", "10.0.0.1 10.0.0.2", "10.0.0.2", True),
+        ("a", "10.0.0.*", "b.example 10.0.0.2", True),
+        ("a", "2001:DB8:0::2", "2001:db8::2", True),
+        ("a", "10.0.*", "10.0.0.2", False),
+        ("a", "*", "10.0.0.2", True),
+        ("a", "*.Cache.example", "B.cache.EXAMPLE", True),
+        ("a", "*.cache.example", "x.b.cache.example", False),
+        ("a", "*.cache.example", "spiffe://other/x.cache.example", False),
+        ("a", "b.cache.example", "*.cache.example", False),
+        ("a", "spiffe://Prod.example/shop/*", "spiffe://prod.example/shop/sa/web", True),
+        ("a", "spiffe://prod/shop", "spiffe://prod/Shop", False),
+        ("a", "spiffe://*/shop", "spiffe://prod/mail/shop", False),
+        ("cache.example", "", "Cache.Example", True),
+        ("a.example cache.example", "", "b.example cache.example", True),
+        ("cache.example localhost 127.0.0.1", "", "mail.example localhost 127.0.0.1", False),
+        ("cache.example 10.0.0.1", "", "mail.example 10.0.0.1", False),
+        ("10.0.0.1 10.0.0.2", "", "10.0.0.2", True),
+        ("localhost", "", "localhost", True),
+        ("*.example", "", "*.example", True),
+        ("*.example", "", "mail.example", False),
+    ],
+)
+def test_which_names_are_accepted(authority, own, accepts, theirs, is_accepted):
+    ours = FromFiles(authority.issue(*own.split(), accepts=accepts.split(), file="one"))()
+    shown = authority.issue(*theirs.split(), file="two").cert.read_text()
+    assert (ours.accepts(ssl.PEM_cert_to_DER_cert(shown)) == "") is is_accepted
+
+
+@pytest.mark.parametrize("way", ["a subclass", "a patched method"])
+async def test_a_program_that_makes_ssl_trust_more_admits_no_other_authority(authority, tmp_path, monkeypatch, way):
+    public = Authority(tmp_path, "public")
+    original = ssl.SSLContext.wrap_bio
+
+    def wrap_bio(context, *args, **kwargs):
+        context.load_verify_locations(public.ca)
+        return original(context, *args, **kwargs)
+
+    if way == "a subclass":
+        monkeypatch.setattr(ssl, "SSLContext", type("Trusting", (ssl.SSLContext,), {"wrap_bio": wrap_bio}))
+    else:
+        monkeypatch.setattr(ssl.SSLContext, "wrap_bio", wrap_bio)
+    ours = authority.issue("cache.example", file="one")
+    theirs = public.issue("cache.example", file="two")
+    _, listener = await join(TLS(authority.ca, theirs.cert, theirs.key), ours)
+    assert "its certificate is not accepted" in str(listener)
+    assert await join(ours, ours) == (OTHER, HELLO)
 
 
 @pytest.mark.parametrize("wrong", ["another authority", "expired"])
