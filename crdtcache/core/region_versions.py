@@ -1,0 +1,93 @@
+"""Asks the other regions which version of a key they have, for `crdtcache inspect`.
+
+    asker -> each linked member of another region    ASK_VERSION
+    member -> asker                                  TELL_VERSION; the first answer of a region counts
+
+An answer has no value, so a regional value stays in its region. A member of 0.13.0 skips the question.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Final, NamedTuple
+
+from crdtcache.core.entry import DEAD, EXPIRES, LOADING, ORIGIN, STAMP, STATE, Key, version_of
+from crdtcache.core.link_state import Link
+from crdtcache.core.map.lwwmap import LWWMap
+from crdtcache.core.wire.messages import AskVersion, Message, TellVersion
+from crdtcache.core.wire.regional import regional_key
+
+_MOST_QUESTIONS: Final = 64  # callers may have abandoned the older ones
+
+
+class RegionVersion(NamedTuple):
+    """What the member `name` of `region` has under a key. The other fields are those of `TellVersion`."""
+
+    region: str
+    name: str
+    stamp: int
+    origin: int
+    expires: int
+    is_removed: bool
+    is_regional: bool
+
+
+class Question:
+    """The wait for one answer from each of `regions`."""
+
+    def __init__(self, regions: set[str]) -> None:
+        self._regions = regions
+        self.answers: dict[str, RegionVersion] = {}
+
+    def step(self) -> bool:
+        """Whether all regions have answered."""
+        return len(self.answers) >= len(self._regions)
+
+    def result(self) -> list[RegionVersion]:
+        """The answers so far."""
+        return list(self.answers.values())
+
+
+class RegionVersions:
+    """Asks and answers for one replica in `region`."""
+
+    def __init__(
+        self, lwwmap: LWWMap, region: str, links: Mapping[int, Link], send: Callable[[Link, Message], None]
+    ) -> None:
+        self._map = lwwmap
+        self._region = region
+        self._links = links
+        self._send = send
+        self._asked = 0
+        self._questions: dict[int, Question] = {}
+
+    def ask(self, key: Key) -> Question:
+        """Send the question to all ready members of other regions."""
+        far = [link for link in self._links.values() if link.is_ready and link.hello.region != self._region]
+        question = Question({link.hello.region for link in far})
+        self._asked += 1
+        self._questions[self._asked] = question
+        self._questions.pop(self._asked - _MOST_QUESTIONS, None)
+        for link in far:
+            self._send(link, AskVersion(self._asked, key))
+        return question
+
+    def take(self, link: Link, message: AskVersion | TellVersion) -> None:
+        """Answer a question, or note an answer."""
+        if isinstance(message, AskVersion):
+            self._send(link, self._answer(message))
+        elif (question := self._questions.get(message.number)) is not None:
+            region = link.hello.region
+            question.answers.setdefault(region, RegionVersion(region, link.hello.name, *message[1:]))
+
+    def _answer(self, question: AskVersion) -> TellVersion:
+        table = self._map.table
+        own_key = regional_key(self._region, question.key)
+        is_regional = own_key in table.entries
+        key = own_key if is_regional else question.key
+        entry = table.sums.get(key) or table.entries.get(key)
+        cleared = self._map.clears.version_for(key)
+        if entry is None or version_of(entry) <= cleared:
+            return TellVersion(question.number, *cleared, 0, True, is_regional)
+        is_removed = entry[STATE] == LOADING or (entry[STATE] == DEAD and not entry[EXPIRES])
+        return TellVersion(question.number, entry[STAMP], entry[ORIGIN], entry[EXPIRES], is_removed, is_regional)
