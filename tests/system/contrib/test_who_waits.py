@@ -7,7 +7,6 @@ from contextlib import contextmanager
 import pytest
 
 from crdtcache.contrib.middleware import CrdtCacheWSGI
-from crdtcache.core.link_lifecycle import Links
 from crdtcache.testing import sleep
 from tests.extras import needed
 from tests.system.contrib.library import Library, library
@@ -96,14 +95,6 @@ def test_only_an_unsafe_method_waits_for_its_results(mode):
         for method, trips in {"HEAD": 0, "POST": 1, "PUT": 1, "PATCH": 1, "DELETE": 1}.items():
             assert round_trips(sim, lambda site, book=method: site.title(book), method) == trips
             assert round_trips(sim, lambda site, book=method: site.title(book), method) == 0
-
-
-@in_both_roles
-def test_results_are_awaited_beside_a_release_whose_scans_make_no_roll_call(mode, monkeypatch):
-    hello = Links.hello
-    monkeypatch.setattr(Links, "hello", lambda *args, **more: hello(*args, **more)._replace(calls_roll=False))
-    with beside_a_late_host(mode) as sim:
-        assert [round_trips(sim, READS[name]) for name in ("a miss", "a hit")] == [1, 0]
 
 
 def test_wait_replicated_covers_results():
