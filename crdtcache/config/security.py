@@ -141,12 +141,10 @@ def read_secrets(value: object, name: str) -> tuple[bytes, ...]:
     >>> read_secrets("old,new", "secret"), read_secrets('"hush"', "secret")
     ((b'old', b'new'), (b'hush', b'"hush"'))
 
-    Whitespace, quotes and a comment around a secret are no part of it. Release 0.2.0 kept them, so its nodes know only
-    the text as it was typed. That spelling therefore follows the clean secrets in the result, as an old secret does
-    during a rotation.
+    Whitespace, quotes and a comment around a secret are no part of it.
     """
     clean: list[bytes] = []
-    typed: list[bytes] = []
+    typed: list[bytes] = []  # Only for a rolling upgrade with 0.13.0, which calls with the secret as it was typed.
     listed = isinstance(value, (list, tuple))
     for item in value if isinstance(value, (list, tuple)) else [value]:
         given = read_file(item, f"{name}=") if isinstance(item, os.PathLike) else revealed(item)
@@ -193,13 +191,13 @@ def read_file(path: str | os.PathLike[str], where: str) -> str | bytes:
         raise ConfigError(f"{named}: the file cannot be read: {getattr(error, 'strerror', error)}") from None
     if len(content) > _MOST_FILE_BYTES:
         raise ConfigError(f"{shown}: the file has more than {_MOST_FILE_BYTES} bytes, so it is no secret")
+    if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):  # as PowerShell's `>` writes it
+        raise ConfigError(f"{shown}: the file is UTF-16; save it as UTF-8")
     try:
-        # Detect UTF-16 by its byte order mark, because PowerShell's `>` writes files in that encoding.
-        wide = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-        text = content.decode("utf-16" if wide else "utf-8")
+        text = content.decode("utf-8-sig")
     except UnicodeDecodeError:
         return content
-    if not text.removeprefix("\ufeff").strip():
+    if not text.strip():
         raise ConfigError(f"{shown}: the file is empty; `crdtcache secret` prints a secret")
     return text
 

@@ -44,10 +44,16 @@ def test_the_spelling_that_former_releases_used_is_accepted_too(given, accepted)
     assert secrets_of(Node(secret=given)) == accepted
 
 
-def test_files_of_powershell_and_of_random_bytes(tmp_path):
+def test_a_file_in_utf_16_is_refused_by_its_name(tmp_path):
     (tmp_path / "wide").write_bytes(f"{SECRET}\r\n".encode("utf-16"))
+    with pytest.raises(ConfigError, match="wide': the file is UTF-16; save it as UTF-8"):
+        Node(secret=tmp_path / "wide")
+
+
+def test_files_with_a_byte_order_mark_and_of_random_bytes(tmp_path):
+    (tmp_path / "marked").write_bytes(f"{SECRET}\r\n".encode("utf-8-sig"))
     (tmp_path / "raw").write_bytes(b"\xc3\x28,\x80")
-    assert Node(secret=[tmp_path / "wide", tmp_path / "raw"])._assembly.settings.secret[:2] == (
+    assert Node(secret=[tmp_path / "marked", tmp_path / "raw"])._assembly.settings.secret[:2] == (
         SECRET.encode(),
         b"\xc3\x28,\x80",
     )
