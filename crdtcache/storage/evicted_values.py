@@ -16,6 +16,7 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from typing import Final, TypeAlias
 
+from crdtcache.core.bounded import remember
 from crdtcache.core.clock import NEVER
 from crdtcache.core.entry import GHOST, STATE, VALUE, Entry, Key
 from crdtcache.core.map.eviction import Evicted
@@ -112,9 +113,7 @@ class EvictedValues:
     def _note_answer(self, key: Key, answer: Entry | Silence | None) -> None:
         self._unanswered.pop(key, None)
         if isinstance(answer, Silence):
-            self._unanswered[key] = answer
-            if len(self._unanswered) > _MOST_UNANSWERED:
-                del self._unanswered[next(iter(self._unanswered))]
+            remember(self._unanswered, key, answer, _MOST_UNANSWERED)
 
     def _request(self, key: Key, wanted: bool) -> None:
         """Queue `key` for the reading thread. `wanted` is True for a local lookup, and False for a peer's request."""

@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 
 from crdtcache.contrib.responses.known_names import is_credential_header
 from crdtcache.contrib.responses.request_keys import PEER, SESSION, RequestKey, name_in_query
+from crdtcache.core.bounded import remember
 
 #: A route is reported once this many misses with a known cause are not made up for by hits.
 _ENOUGH_MISSES: Final = 20
@@ -73,9 +74,7 @@ class MissCauses:
     def _differences(self, key: RequestKey) -> set[Cause]:
         path, parts = hash(key.target), _parts_of(key)
         differing = parts ^ self._latest.pop(path, parts)
-        self._latest[path] = parts
-        if len(self._latest) > _MOST_PATHS:
-            del self._latest[next(iter(self._latest))]
+        remember(self._latest, path, parts, _MOST_PATHS)
         return {cause for cause, _ in differing}
 
     def _count(self, causes: set[Cause]) -> str:

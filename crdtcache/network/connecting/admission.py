@@ -17,6 +17,7 @@ from typing import NamedTuple
 
 import trio
 
+from crdtcache.core.bounded import remember
 from crdtcache.core.replica import Replica
 from crdtcache.core.wire.messages import Hello
 from crdtcache.network.compression import Compression
@@ -110,9 +111,7 @@ class Strangers:
     def admitted(self, source: str) -> None:
         """Remember that a member has connected from `source`, which may therefore have more pending handshakes."""
         self._known.pop(source, None)
-        self._known[source] = None
-        if len(self._known) > _MOST_KNOWN:
-            del self._known[next(iter(self._known))]
+        remember(self._known, source, None, _MOST_KNOWN)
 
     async def hold(self) -> None:
         """Delay the closing of a connection whose handshake has failed, if many have failed in the last second.
