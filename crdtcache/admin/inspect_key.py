@@ -149,7 +149,7 @@ def _without_result(
     return ""
 
 
-def time_text(ms: int) -> str:
+def time_text(ms: float) -> str:
     """A time as people write it: "12 s"."""
     if ms < 0:
         return f"-{time_text(-ms)}"

@@ -18,9 +18,8 @@ from __future__ import annotations
 import hashlib
 import re
 from bisect import bisect_left
-from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import Any, Final, cast
+from typing import Final, cast
 
 from crdtcache.core.entry import Key, is_key, key_bytes
 from crdtcache.core.wire.regional import key_region, plain_key_of
@@ -31,9 +30,7 @@ from crdtcache.values.subclasses import plain_key
 # A key that is too long is replaced by this many of its first bytes, followed by a hash of the whole key.
 _BEGINNING: Final = 200
 _DIGEST_BYTES: Final = 16
-_PIECE: Final = 1 << 16  # the characters or bytes that are hashed at a time
 _MOST_BYTES: Final = 1 << 32  # tuples that repeat each other may have no end in practice
-_ESCAPED: Final = b"\\\x7f" + bytes(range(32))
 SHORTENED: Final = re.compile(rb"(?s)^.{%d,%d}\.\.\.([0-9a-f]{32}|.{16})$" % (_BEGINNING - 3, _BEGINNING))
 """The bytes of a short key that stands for a long one. A few other keys look the same."""
 SHORT_TEXT: Final = re.compile(r"\.\.\.[0-9a-f]{32}$")
@@ -81,9 +78,7 @@ def short_key(key: Key, limit: int, seed: int) -> Key:
         return short_key(plain, limit, seed)
     # Hash the key's `ascii()` form. It exists even for text that UTF-8 cannot encode, and is the same in every version
     # of Python.
-    digest = hashlib.blake2b(digest_size=_DIGEST_BYTES, key=seed.to_bytes(8, "big"))
-    for piece in _ascii_pieces(key):
-        digest.update(piece)
+    digest = hashlib.blake2b(ascii(key).encode(), digest_size=_DIGEST_BYTES, key=seed.to_bytes(8, "big"))
     kept = min(_BEGINNING, limit // 2)
     if isinstance(key, str):
         return f"{key[:kept].encode('utf-8', 'replace')[:kept].decode('utf-8', 'ignore')}...{digest.hexdigest()}"
@@ -94,36 +89,6 @@ def short_key(key: Key, limit: int, seed: int) -> Key:
         too_many = bisect_left(counts, True, key=lambda count: not _fits((*key[:count], digest.digest()), limit))
         return (*key[: too_many - 1], digest.digest())
     return cast("bytes", key)[:kept] + b"..." + digest.digest()
-
-
-def _ascii_pieces(key: Any) -> Iterator[bytes]:
-    """`ascii(key)` in pieces, because the whole may take several times the memory of a huge key."""
-    if not _exceeds(key, _PIECE):
-        yield ascii(key).encode()
-    elif isinstance(key, tuple):
-        for index, part in enumerate(key):
-            yield b", " if index else b"("
-            yield from _ascii_pieces(part)
-        yield b",)" if len(key) == 1 else b")"
-    elif isinstance(key, bytes):
-        yield b"b"
-        yield from _quoted(key, has_double_quotes=b"'" in key and b'"' not in key)
-    else:
-        yield from _quoted(key, has_double_quotes="'" in key and '"' not in key)
-
-
-def _quoted(text: str | bytes, *, has_double_quotes: bool) -> Iterator[bytes]:
-    quote = b'"' if has_double_quotes else b"'"
-    yield quote
-    for start in range(0, len(text), _PIECE):
-        piece = text[start : start + _PIECE]
-        if isinstance(piece, bytes):
-            piece = piece.decode("latin-1")
-        plain = piece.encode("ascii", "backslashreplace")
-        has_escapes = any(byte in plain for byte in _ESCAPED)  # the search is much faster than escaping
-        escaped = piece.encode("unicode_escape") if has_escapes else plain
-        yield escaped.replace(quote, b"\\" + quote)
-    yield quote
 
 
 def _exceeds(key: Key, size: int) -> bool:

@@ -15,6 +15,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, TextIO
 
+from crdtcache.admin.inspect_key import time_text
 from crdtcache.cli.host_lines import by_host, count, host_lines, route_text
 from crdtcache.telemetry.log import harmless
 from crdtcache.telemetry.usage.function_table import function_table
@@ -142,16 +143,11 @@ def _function_lines(title: str, nodes: Sequence[dict[str, Any]]) -> Iterator[str
     table = [[title, "calls", "hit rate", "mean run", "time saved"]]
     for row in rows:
         name = f"{row['name']} ({row['key']})" if row["key"] else row["name"]
-        times = map(_duration, (row["mean_seconds"], row["saved_seconds"]))
+        seconds = (row["mean_seconds"], row["saved_seconds"])
+        times = ["?" if each is None else time_text(round(1_000 * each, 1)) for each in seconds]
         table.append([name, f"{row['calls']:,.0f}", f"{100 * row['hit_rate']:.1f} %", *times])
     yield from _aligned(table)
     yield "(the last one to two minutes; time saved is an estimate: the hits times the mean run on this host)"
-
-
-def _duration(seconds: float | None) -> str:
-    if seconds is None:
-        return "?"
-    return f"{1_000 * seconds:.1f} ms" if seconds < 1 else f"{seconds:,.1f} s"
 
 
 def _aligned(table: Sequence[Sequence[str]]) -> Iterator[str]:

@@ -13,6 +13,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TextIO
 
+from crdtcache.admin.inspect_key import time_text
 from crdtcache.demo.measurements import ServiceFigures, WriteDelay, totals
 from crdtcache.demo.scenario import PHASES
 from crdtcache.demo.verdict import Finding
@@ -173,7 +174,7 @@ def _service_line(each: ServiceFigures) -> str:
     counts, pid, digest = each.counts, str(each.pid or "-"), each.digest or "-"
     return (
         f"{each.name:<10}{pid:>8}{each.rate:>8.1f}{_share(counts, 'hits'):>8}{_share(counts, 'shared'):>8}"
-        f"{_duration(counts.get('saved_us', 0) / 1000):>10}{each.keys:>7}{each.peers:>7}  {digest:<17} {each.state}"
+        f"{time_text(counts.get('saved_us', 0) // 1000):>10}{each.keys:>7}{each.peers:>7}  {digest:<17} {each.state}"
     )
 
 
@@ -182,7 +183,7 @@ def _total_line(services: list[ServiceFigures]) -> str:
     counts = total._asdict()
     return (
         f"{'all':<10}{'':>8}{rate:>8.1f}{_share(counts, 'hits'):>8}{_share(counts, 'shared'):>8}"
-        f"{_duration(total.saved_ms):>10}{'':>7}{'':>7}  {_digests_printed(services)}"
+        f"{time_text(round(total.saved_ms)):>10}{'':>7}{'':>7}  {_digests_printed(services)}"
     )
 
 
@@ -191,7 +192,7 @@ def _plain_line(view: BoardData) -> str:
     counts = total._asdict()
     return (
         f"{view.seconds:6.1f} s  {rate:.0f} requests/s, {_share(counts, 'hits')} hits, "
-        f"{_share(counts, 'shared')} on results of other processes, {_duration(total.saved_ms)} saved, "
+        f"{_share(counts, 'shared')} on results of other processes, {time_text(round(total.saved_ms))} saved, "
         f"{_digests_printed(view.services)}"
     )
 
@@ -208,10 +209,6 @@ def _digests_printed(services: list[ServiceFigures]) -> str:
 def _share(counts: dict[str, int], name: str) -> str:
     requests = counts.get("requests", 0)
     return f"{100 * counts.get(name, 0) / requests:.1f}%" if requests else "-"
-
-
-def _duration(ms: float) -> str:
-    return f"{ms / 1000:.2f} s" if ms >= 10_000 else f"{ms:.0f} ms"
 
 
 def _cell(each: WriteDelay) -> str:

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from werkzeug.http import parse_dict_header, parse_list_header
 
+from crdtcache.cache.etags import has_tag
 from crdtcache.contrib.responses.request_keys import Headers, KeyRule, digest_of
 
 #: No purge reaches a browser or a proxy. So the first must ask each time, and the second must keep no copy.
@@ -15,9 +15,6 @@ from crdtcache.contrib.responses.request_keys import Headers, KeyRule, digest_of
 ASK_EACH_TIME: Final = ("cache-control", "private, no-cache")
 _FORBIDDING: Final = frozenset({"private", "no-store", "no-cache"})
 _ABOUT_THE_BODY: Final = ("content-length", "content-type", "content-encoding")
-#: An ETag without its quotes and without the mark `W/`, which `If-None-Match` ignores. Werkzeug's parser of that header
-#: has no name that all of its supported releases share.
-_OPAQUE_TAG: Final = re.compile(r'"([^"]*)"')
 
 
 class Page(NamedTuple):
@@ -84,10 +81,8 @@ class Page(NamedTuple):
     def _is_named_by(self, if_none_match: str) -> bool:
         if ("etag", if_none_match) in self.headers:  # as browsers send it
             return True
-        if if_none_match.strip() == "*":
-            return True
         own = self.header("etag").removeprefix("W/").strip('"')
-        return own in _OPAQUE_TAG.findall(if_none_match)
+        return has_tag(if_none_match, f'"{own}"', weak=True)
 
     def stored(self) -> list[object]:
         """The page as plain data, which any process can read."""

@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import base64
 import binascii
-import re
 import secrets
 from typing import Final
 from urllib.parse import urlsplit
@@ -33,8 +32,6 @@ _HEADERS: Final = {
     "x-content-type-options": "nosniff",
     "x-frame-options": "DENY",
 }
-
-_TAG: Final = re.compile(r'(W/)?("[^"]*")')
 
 
 class AccessCheck:
@@ -120,15 +117,3 @@ def fields_of(scope: Scope) -> dict[str, str]:
     for name, line in Headers(scope=scope).items():
         fields[name] = f"{fields[name]}, {line}" if name in fields else line
     return fields
-
-
-def has_tag(field: str, tag: str, *, weak: bool) -> bool:
-    """Whether `field`, a list of ETags or `*`, matches `tag`. `weak`: whether `W/"x"` matches `"x"` (section 8.8.3.2).
-
-    The tag of a missing value is "", and nothing matches it.
-
-    >>> has_tag('"a", W/"b"', '"b"', weak=True), has_tag('"a", W/"b"', '"b"', weak=False)
-    (True, False)
-    """
-    listed = (found for is_weak, found in _TAG.findall(field) if weak or not is_weak)
-    return bool(tag) and (field.strip() == "*" or tag in listed)

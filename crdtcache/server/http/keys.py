@@ -28,11 +28,12 @@ from starlette.responses import PlainTextResponse, Response
 from starlette.types import Receive, Scope, Send
 from starlette.websockets import WebSocketClose
 
+from crdtcache.cache.etags import has_tag
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import Version
 from crdtcache.process.event_loops import in_thread
 from crdtcache.process.steps import await_
-from crdtcache.server.http.access import fields_of, has_tag
+from crdtcache.server.http.access import fields_of
 from crdtcache.server.redis.conversion import text_of
 from crdtcache.server.redis.keyspace import Keyspace, LoadingError
 from crdtcache.server.redis.protocol import CommandError

@@ -90,7 +90,7 @@ def clusters_in(folder: Path) -> list[Path]:
 
 
 def _check_list(backup: Path, progress: Progress) -> None:
-    lines = os.fsdecode((backup / _LIST).read_bytes()).removeprefix("\ufeff").splitlines()
+    lines = (backup / _LIST).read_text("utf-8-sig", "surrogateescape").splitlines()
     listed = {line[66:].rstrip(): line[:64].lower() for line in lines if line.strip()}
     if missing := [name for name in listed if not (backup / name).is_file()]:
         raise BadCopy(f"the backup in {backup} is incomplete: {_LIST} names {missing[0]!r}, which is missing")
@@ -100,15 +100,10 @@ def _check_list(backup: Path, progress: Progress) -> None:
 
 
 def _digests(folder: Path, names: list[str], progress: Progress) -> Iterator[tuple[str, str]]:
-    total, done = sum((folder / name).stat().st_size for name in names), 0
-    for name in names:
-        digest = hashlib.sha256()
+    for done, name in enumerate(names):
+        progress("checking files", done, len(names))
         with (folder / name).open("rb") as file:
-            while block := file.read(1 << 20):
-                digest.update(block)
-                done += len(block)
-                progress("checking files", done, total)
-        yield name, digest.hexdigest()
+            yield name, hashlib.file_digest(file, "sha256").hexdigest()
 
 
 @contextmanager

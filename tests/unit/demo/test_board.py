@@ -38,7 +38,7 @@ def test_the_block_shows_everything_in_columns():
     text = "\n".join(lines)
     head = next(line for line in lines if line.startswith("service"))
     row = next(line for line in lines if line.startswith("eu-1"))
-    for name, shown in {"pid": "4711", "req/s": "40.0", "hits": "50.0%", "shared": "25.0%", "saved": "12.35 s"}.items():
+    for name, shown in {"pid": "4711", "req/s": "40.0", "hits": "50.0%", "shared": "25.0%", "saved": "12 s"}.items():
         end = head.index(name) + len(name)
         assert row[:end].endswith(shown)
     assert "[CUT]" in text

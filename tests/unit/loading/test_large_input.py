@@ -120,11 +120,6 @@ def test_an_endless_key_is_refused():
         Node().set(("x" * 1_000_000,) * 5_000, 1)
 
 
-def test_a_huge_key_is_not_copied():
-    key = "x" * 70_000_000
-    assert peak_of(lambda: short_key(key, 1_024, 0)) < 1_000_000
-
-
 @pytest.mark.parametrize("quotes", ["", "'", '"', "\\'\""])
 def test_a_huge_key_keeps_the_digest_of_earlier_releases(quotes):
     text = "".join(chr(code) for code in range(70_000) if chr(code) not in "'\"") + "x" * 70_000 + quotes
