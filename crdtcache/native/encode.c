@@ -2,12 +2,15 @@
 #include "format.h"
 
 #define FIRST_BYTES 4096 /* on the stack */
+#define SEEN_SLOTS 1024
 
 typedef struct {
     Format *format;
     uint8_t *start, *next, *end, *heap;
     Py_ssize_t limit;
     bool *keeps_classes;
+    PyObject **seen; /* a hash table of the mutable parts so far, which is cleared at its first use */
+    int seen_count;
     Zone zone;
 } Output;
 
@@ -90,9 +93,25 @@ static bool write_extension(Output *output, int code, const void *payload, Py_ss
     return has_head && write_number(output, code, 0, 0) && write_bytes(output, payload, size);
 }
 
+/* False if the mutable `part` may have been met before. Python then decides on a pickle (`shared_parts`). */
+static bool is_first_sight(Output *output, PyObject *part)
+{
+    if (output->seen_count++ == 0)
+        memset(output->seen, 0, SEEN_SLOTS * sizeof *output->seen);
+    size_t slot = ((uint32_t)((uintptr_t)part >> 4) * 2654435761u >> 16) % SEEN_SLOTS;
+    for (; output->seen[slot] != NULL; slot = (slot + 1) % SEEN_SLOTS)
+        if (output->seen[slot] == part)
+            return false;
+    output->seen[slot] = part;
+    return output->seen_count < SEEN_SLOTS * 3 / 4;
+}
+
 /* Python code may run meanwhile and change the container, so it cannot be trusted to keep `part` alive. */
 static bool write_part(Output *output, PyObject *part, int depth)
 {
+    bool is_mutable = Py_TYPE(part)->tp_hash == PyObject_HashNotImplemented;
+    if (is_mutable && output->keeps_classes == NULL && !is_first_sight(output, part))
+        return false;
     Py_INCREF(part);
     bool is_written = write_value(output, part, depth + 1, true);
     Py_DECREF(part);
@@ -172,8 +191,8 @@ static bool write_rich(Output *output, PyObject *value, int depth, bool may_subs
     if (is_set)
         fits = write_array(output, parts, PySet_CheckExact(value) ? SET_TRAILER : FROZENSET_TRAILER, depth);
     else
-        fits = write_number(output, 0x93, 0, 0) && write_part(output, name, depth) && write_part(output, parts, depth)
-               && write_extension(output, code, "", 0);
+        fits = write_number(output, 0x93, 0, 0) && write_part(output, name, depth)
+               && write_value(output, parts, depth + 1, true) && write_extension(output, code, "", 0);
     Py_XDECREF(name);
     Py_DECREF(parts);
     return fits;
@@ -237,8 +256,9 @@ static bool write_value(Output *output, PyObject *value, int depth, bool may_sub
 PyObject *format_encode(Format *format, PyObject *value, Py_ssize_t limit, bool *keeps_classes)
 {
     uint8_t first[FIRST_BYTES];
+    PyObject *seen[SEEN_SLOTS];
     limit = Py_MAX(0, Py_MIN(limit, INT32_MAX)); /* MessagePack has no longer forms */
-    Output output = {format, first, first, first + Py_MIN(limit, FIRST_BYTES), NULL, limit, keeps_classes};
+    Output output = {format, first, first, first + Py_MIN(limit, FIRST_BYTES), NULL, limit, keeps_classes, seen};
     PyObject *packed = NULL;
     if (write_number(&output, PLAIN_FORMAT, 0, 0) && write_value(&output, value, 0, true))
         packed = PyBytes_FromStringAndSize((const char *)output.start, output.next - output.start);

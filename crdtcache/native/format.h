@@ -43,7 +43,8 @@ PyObject *format_decode_tagged(Format *format, PyObject *envelope, TagCheck is_v
 bool format_has_valid_tags(Format *format, PyObject *envelope, TagCheck is_valid, void *context);
 
 /* `value`, encoded in at most `limit` bytes. `*keeps_classes` becomes false if a part will come back as an object of
- * another class. If `keeps_classes` is NULL, a value that needs `substitute` is declined: no `encode=` runs then. */
+ * another class. If `keeps_classes` is NULL, a value that needs `substitute` is declined: no `encode=` runs then.
+ * So is one that holds a mutable part twice. */
 PyObject *format_encode(Format *format, PyObject *value, Py_ssize_t limit, bool *keeps_classes);
 
 /* frames.c: a function of the module. */

@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import enum
+import functools
+import inspect
 import re
+import sys
 import types
 import typing
 import zlib
@@ -85,3 +89,42 @@ def _declarations(kind: type) -> list[list[str]]:
         ],
         [field.name for field in getattr(kind, "__attrs_attrs__", ())],
     ]
+
+
+@functools.lru_cache(maxsize=512)
+def shape(kind: Any) -> str:
+    """A checksum of the names and types of the fields of a record class, or of the members of an enum."""
+    if issubclass(kind, enum.Enum):
+        parts = [
+            f"{name} = {member.value!r}" if isinstance(member, str | int) else name
+            for name, member in kind.__members__.items()
+        ]
+    elif described := described_fields(kind):
+        parts = [f"{name}: {_text(field.annotation, full_name)}" for name, field in described.items()]
+        parts += getattr(kind, "__private_attributes__", ())
+    else:
+        hints = _hints_of(kind)
+        types_of_attrs = {field.name: field.type for field in getattr(kind, "__attrs_attrs__", ())}
+        names = [
+            *getattr(kind, "__dataclass_fields__", ()),
+            *types_of_attrs,
+            *(kind._fields if issubclass(kind, tuple) else ()),
+        ]
+        parts = [f"{name}: {_text(hints.get(name, types_of_attrs.get(name)), full_name)}" for name in names]
+    return f"{zlib.crc32(_text(sorted(parts), full_name).encode()):08x}"
+
+
+def _written_hints(kind: type) -> dict[str, object]:
+    if sys.version_info >= (3, 14):
+        import annotationlib
+
+        return annotationlib.get_annotations(kind, format=annotationlib.Format.STRING)
+    return inspect.get_annotations(kind)
+
+
+def _hints_of(kind: type) -> dict[str, object]:
+    """The annotations of `kind` and its bases. They stay text if one has a name that only type checkers import."""
+    try:
+        return typing.get_type_hints(kind)
+    except Exception:  # noqa: BLE001 - an annotation may hold anything
+        return {name: hint for base in kind.__mro__[::-1] for name, hint in _written_hints(base).items()}

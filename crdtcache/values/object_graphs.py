@@ -54,15 +54,23 @@ class ObjectNumbers:
         return position
 
 
-# The table that collects the ORM objects of the value being packed. With None, each object is written in full.
-# It is False outside of `writing`.
-_written: Final[ContextVar[ObjectNumbers | Literal[False] | None]] = ContextVar("crdtcache_graph", default=False)
+# The table that collects the ORM objects of the value being packed. With True or None, each object is written in full.
+# None is for the keys of cached functions. It is False outside of `writing`.
+_written: Final[ContextVar[ObjectNumbers | bool | None]] = ContextVar("crdtcache_graph", default=False)
 _read: Final[ContextVar[list[Any] | None]] = ContextVar("crdtcache_objects", default=None)
 
 
-def writing(table: ObjectNumbers | None) -> AbstractContextManager[None]:
-    """Inside the `with`, ORM objects are packed as positions in `table`. With None, each is packed in full."""
+def writing(table: ObjectNumbers | Literal[True] | None) -> AbstractContextManager[None]:
+    """Inside the `with`, ORM objects are packed as positions in `table`. With True, each is packed in full.
+
+    None also packs them in full, and says that the bytes are for a key.
+    """
     return assigned(_written, table)
+
+
+def is_for_key() -> bool:
+    """Whether the bytes that are being packed go into a key, and so must not change between releases."""
+    return _written.get() is None
 
 
 def position_of(obj: object, reader: str, write: Callable[[list[Any]], object]) -> int | None:
@@ -73,7 +81,7 @@ def position_of(obj: object, reader: str, write: Callable[[list[Any]], object]) 
     table = _written.get()
     if table is False:
         raise NeedsGraph(reader, write)
-    return None if table is None else table.position(obj)
+    return table.position(obj) if isinstance(table, ObjectNumbers) else None
 
 
 def reading(objects: list[Any]) -> AbstractContextManager[None]:

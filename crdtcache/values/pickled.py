@@ -2,16 +2,20 @@
 
     4 | HMAC-SHA256 of the cache key and the pickle (32 bytes) | pickle
 
+With a user's codec, which may encrypt, a zero byte and the codec's form of the pickle in Base64 take its place.
+
 To load a pickle is to run its author's code. So the signature is checked first, with a key that the application has and
 the cluster has not. A member, a client of a port or a changed disk can then remove a value, or bring back an earlier
 value of the same key, but cannot run code and cannot move a value to another key.
 
 Decision: a value is also pickled if the safe format would return an equal value of another class, such as plain text
-for a member of `TextChoices`. Code that was written for a cache that pickles calls the methods of that class.
+for a member of `TextChoices`. Code that was written for a cache that pickles calls the methods of that class. So is
+a value that holds one list twice, because such code may change it in one place and read it in the other.
 """
 
 from __future__ import annotations
 
+import base64
 import hmac
 import os
 import pickle
@@ -24,17 +28,23 @@ from typing import Any, Final
 from crdtcache.context_variables import assigned
 from crdtcache.core.entry import Key, Packed, Value, key_bytes
 from crdtcache.errors import EncodeError, ValueTooLarge
-from crdtcache.values.class_names import full_name
+from crdtcache.values.class_names import full_name, shape
+from crdtcache.values.custom_codec import Decoder, Encoder
 from crdtcache.values.format import HALVES, NoEncoding, explained, pack
+from crdtcache.values.records import is_record
+from crdtcache.values.registry import is_result
 from crdtcache.values.second_attempt import fails_again
+from crdtcache.values.shared_parts import has_shared_part
 
 PICKLED: Final = 4
 SAME_KEY: Final = "give all hosts the same SECRET_KEY or pickle_key="
 
 _BODY: Final = 33  # the offset of the pickle, after the format byte and the 32 bytes of the signature
+_BY_CODEC: Final = b"\x00"  # no pickle begins with it
 _PROTOCOL: Final = 5  # not the highest, so that nodes on different versions of Python read each other
 _LARGE: Final = 8_192  # for a pickle of at least this many bytes, a successful check of the signature is cached
 _MOST_VERIFIED: Final = 4_096
+_FLAT: Final = (str, bytes, bytearray, memoryview)
 
 #: The large pickles whose signature was right: (secret, cache key, `_fingerprint`).
 _verified: Final[set[tuple[str | bytes, Key, bytes]]] = set()
@@ -75,27 +85,31 @@ class Pickles:
         self._keys = keys
         self._way_out = way_out or "Node(pickle_key=...) allows signed pickles"
 
-    def encode(
-        self, codec: Callable[[object, int | None], Value] | None, value: object, limit: int | None, key: Key
-    ) -> Value:
+    def encode(self, codec: Encoder | None, value: object, limit: int | None, key: Key) -> Value:
         """Encode `value` with `codec`, or as a pickle that is signed for `key` if the codec fails.
 
         Without a codec, the built-in format is tried. A pickle is then also preferred if that format would return a
-        part of the value as another class, such as an enum member as plain text.
+        part of the value as another class, or two copies of a part.
         """
         try:
             stored, keeps_classes = pack(value, limit) if codec is None else (codec(value, limit), True)
         except (EncodeError, NoEncoding) as failure:
             if (signer := self._signer()) is not None:
-                return _dump(value, limit, key, signer)
+                return _dump(value, limit, key, signer, codec)
             error = explained(value, failure) if isinstance(failure, NoEncoding) else failure
             raise EncodeError(f"{error}; {self._way_out}") from error.__cause__ or failure
-        if not keeps_classes and (signer := self._signer()):
+        except ValueTooLarge:
+            if codec is None and type(value) not in _FLAT and (signer := self._signer()):
+                with suppress(NotPicklable, ValueTooLarge):  # a pickle has each part only once
+                    return _dump(value, limit, key, signer)
+            raise
+        may_differ = codec is None and (type(stored) is Packed or not keeps_classes)
+        if may_differ and (signer := self._signer()) and (not keeps_classes or has_shared_part(value)):
             with suppress(NotPicklable, ValueTooLarge):  # if pickle fails, as for a local class, keep the safe format
                 return _dump(value, limit, key, signer)
         return stored
 
-    def load(self, packed: Packed, key: Key) -> object:
+    def load(self, packed: Packed, key: Key, decode: Decoder) -> object:
         """The value in a pickle that lies under `key`. Raises `EncodeError`."""
         secrets = [secret for secret in self._keys() if secret]
         if not secrets:
@@ -103,12 +117,15 @@ class Pickles:
         if not _is_signed(packed, key, secrets):
             problem = f"{key!r:.100} holds a pickle that no key of this process has signed for it"
             raise BadSignature(f"{problem}: {SAME_KEY}")
+        body: bytes | memoryview = memoryview(packed)[_BODY:]
+        if body[:1] == _BY_CODEC:
+            body = base64.b64decode(str(decode(Packed(body[1:]))))
         try:
-            return pickle.loads(memoryview(packed)[_BODY:])  # noqa: S301 - this application has signed it
+            return pickle.loads(body)  # noqa: S301 - this application has signed it
         except MemoryError:
             raise
         except Exception as error:
-            if not fails_again(error, pickle.loads, memoryview(packed)[_BODY:]):
+            if not fails_again(error, pickle.loads, body):
                 raise
             # Unpickling can raise anything, as when the value's class was renamed. `EncodeError` makes the lookup a
             # miss.
@@ -121,7 +138,7 @@ class Pickles:
 class _Seal(Pickles):
     __slots__ = ()
 
-    def load(self, packed: Packed, key: Key) -> object:  # noqa: ARG002
+    def load(self, packed: Packed, key: Key, decode: Decoder) -> object:  # noqa: ARG002
         return Sealed(packed)
 
 
@@ -152,10 +169,27 @@ class _Pieces(list[bytes]):
         self.append(piece)
 
 
-def _dump(value: object, limit: int | None, key: Key, secret: str | bytes) -> Packed:
+class _ResultPickler(pickle.Pickler):
+    """Writes each record class with its shape, so that a result is a miss once the fields have changed (`registry`)."""
+
+    def reducer_override(self, part: Any) -> Any:
+        if issubclass(type(part), type) and is_record(part):
+            return _unless_changed, (pickle.dumps(part, _PROTOCOL), shape(part))
+        return NotImplemented
+
+
+def _unless_changed(pickled_class: bytes, former_shape: str) -> object:
+    """Stored pickles name this function, so it must keep its name and module."""
+    kind = pickle.loads(pickled_class)  # noqa: S301 - a part of a signed pickle
+    if shape(kind) != former_shape:
+        raise LookupError(f"the fields of {full_name(kind)} have changed")
+    return kind
+
+
+def _dump(value: object, limit: int | None, key: Key, secret: str | bytes, codec: Encoder | None = None) -> Packed:
     pieces = _Pieces(limit)
     try:
-        pickle.dump(value, pieces, _PROTOCOL)
+        (_ResultPickler if is_result.get() else pickle.Pickler)(pieces, _PROTOCOL).dump(value)
     except (MemoryError, ValueTooLarge):
         raise
     except Exception as error:
@@ -164,6 +198,9 @@ def _dump(value: object, limit: int | None, key: Key, secret: str | bytes) -> Pa
         raise NotPicklable(f"a {full_name(type(value))} has no encoding and cannot be pickled: {error!r}") from error
     body = b"".join(pieces)
     pieces.clear()
+    if codec is not None:
+        coded = codec(base64.b64encode(body).decode(), limit and limit - _BODY - len(_BY_CODEC))
+        body = _BY_CODEC + coded if isinstance(coded, Packed) else body
     return Packed(b"%c%b%b" % (PICKLED, _signature(secret, key, body), body))
 
 

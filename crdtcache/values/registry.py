@@ -4,7 +4,11 @@ An object is written as its name and its state, and built again by the class tha
 a name and a state, and no more: nothing is imported, and no constructor runs.
 
 A named tuple, and an enum member that is text or a number, can also be read without the class: as a similar tuple, and
-as the plain value. Any other object of a class that is not registered here cannot be read.
+as the plain value. Such an enum needs no `register`, because it is looked up among the modules that are imported. Any
+other object of a class that is not registered here cannot be read.
+
+In the result of a function, a name also has the `shape` of its class, as in "shop.Order#5f3a09c1". After a change of
+its fields, that name is unknown. So the lookup is a miss and the function runs, where a value of `set` gets defaults.
 
 No two classes write under one name. Classes may have the same module and name all the same: a factory makes them, or a
 notebook's cell runs twice. The name then belongs to the one that was last given to `register`, or that its module has
@@ -29,11 +33,12 @@ from crdtcache.context_variables import assigned
 from crdtcache.core.entry import Packed
 from crdtcache.errors import ConfigError, EncodeError
 from crdtcache.values.attributes import ClassCodec, Layout
-from crdtcache.values.class_names import fingerprint, full_name, own_name, parametrized
+from crdtcache.values.class_names import fingerprint, full_name, own_name, parametrized, shape
 from crdtcache.values.libraries import class_named, is_mapped, name_of, reader_named, writer_for
 from crdtcache.values.native_format import handles
+from crdtcache.values.object_graphs import Graph, is_for_key
 from crdtcache.values.records import codec_of, is_record, named_fields, similar_tuple
-from crdtcache.values.subclasses import adds, plain_writer
+from crdtcache.values.subclasses import adds, plain_writer, scalar_of
 from crdtcache.values.type_hints import Hints
 from crdtcache.values.value_types import ATOM_WRITERS, write_path
 
@@ -81,11 +86,18 @@ _NAMED_END, _LIKE_END = msgpack.ExtType(4, b""), msgpack.ExtType(5, b"")
 _data_only: Final = ContextVar("data_only", default=False)
 # True inside `learning_classes`.
 _is_learning: Final = ContextVar("is_learning", default=False)
+_LONGEST_NAME: Final = 300
 _MOST_LEARNED: Final = 2_000  # a program may make a new class for each call
 
 # The encoders of the classes that are known only from results of cached functions. They stay out of `WRITERS`, because
 # other processes may lack these classes: neither a key nor what `set` writes may depend on what has run here.
 _learned: Final[dict[type, Callable[[Any], object]]] = {}
+
+is_result: Final = ContextVar("is_result", default=False)
+"""True while the result of a function is encoded."""
+# The encoders for results, which write names with shapes, and those names. Both are filled at the first use.
+_shaped: Final[dict[type, Callable[[Any], object]]] = {}
+_shaped_names: Final[list[str]] = []
 
 
 def register(
@@ -164,6 +176,7 @@ def _claim(kind: type, name: str, *, is_explicit: bool) -> str:
             if WRITERS.get(holder.kind) is write:
                 _enter(holder.kind, _with_suffix(holder.kind, name), codec, is_explicit=False)
             _named[name] = _AMBIGUOUS
+            _forget_shapes()
     return name if owns else _with_suffix(kind, name)
 
 
@@ -190,7 +203,30 @@ def _name(kind: type, name: str, codec: ClassCodec, *, is_explicit: bool) -> Cal
     _named[name] = _Known(kind, codec.rebuild, (codec, write), is_explicit)
     if codec.layout is not None and handles(codec.layout.shape):
         _layouts[write] = _layouts[codec.rebuild] = name, end.code, codec.layout
+    if _shaped.pop(kind, None) or any(each.startswith(f"{name}#") for each in _shaped_names):
+        _forget_shapes()
     return write
+
+
+def _forget_shapes() -> None:
+    _shaped.clear()
+    while _shaped_names:
+        _named.pop(_shaped_names.pop(), None)
+
+
+def _with_shape(kind: type, write: Callable[[Any], object]) -> Callable[[Any], object]:
+    """The encoder of `kind` for results, in place of `write`. From now on, this process also reads what it writes."""
+    for name, known in list(_named.items()) if is_record(kind) and kind is not Graph else ():
+        if known.writing is not None and known.writing[1] is write:
+            codec = known.writing[0]
+            shaped_name = f"{name}#{shape(kind)}"
+            shaped = _named_writer(shaped_name, codec.take_apart, _NAMED_END)
+            _named[shaped_name] = _Known(kind, codec.rebuild)
+            _shaped_names.append(shaped_name)
+            if write in _layouts:
+                _layouts[shaped] = shaped_name, _NAMED_END.code, _layouts[write][2]
+            return _shaped.setdefault(kind, shaped)
+    return _shaped.setdefault(kind, write)
 
 
 def register_result(function: Callable[..., object]) -> None:
@@ -247,10 +283,10 @@ def _register_late(kind: object) -> None:
             _register_found([kind])
 
 
-def _loaded(name: str) -> object:
-    """The object with a name such as "shop.models.Order", or None. No module is imported, and no code of one runs."""
-    module, _, own = name.rpartition(".")
-    return getattr(sys.modules.get(module), "__dict__", {}).get(own)
+def _loaded(name: str) -> Any:
+    """The class with a name such as "shop.Order.State", or None. No module is imported, and no code of one runs."""
+    places = (f"{name[:at]}:{name[at + 1 :]}" for at, letter in enumerate(name[:_LONGEST_NAME]) if letter == ".")
+    return next(filter(lambda kind: kind is not None, map(class_named, places)), None)
 
 
 def _register_found(kinds: Iterable[type]) -> None:
@@ -273,9 +309,10 @@ def _named_writer(name: str, to_plain: Callable[[Any], object], end: msgpack.Ext
     return write
 
 
-def for_extension() -> dict[str, object]:
+def for_extension(*, of_results: bool) -> dict[str, object]:
     """The tables in which the extension looks classes up. It only reads them."""
-    return {"writers": WRITERS, "classes": _named, "layouts": _layouts, "data_only": _data_only}
+    writers = _shaped if of_results else WRITERS
+    return {"writers": writers, "classes": _named, "layouts": _layouts, "data_only": _data_only}
 
 
 def writer_of(kind: type) -> Callable[[Any], object] | None:
@@ -284,10 +321,22 @@ def writer_of(kind: type) -> Callable[[Any], object] | None:
     None if such objects are stored as a built-in type, or cannot be stored.
     """
     write = WRITERS.get(kind) or _writer_of_family(kind)
-    if _is_learning.get() and kind not in WRITERS:
+    for_result = is_result.get()
+    if kind not in WRITERS:
+        if not (_is_learning.get() or (_needs_no_register(kind, for_result) and not is_for_key())):
+            return write
         _learn(kind)
-        return _learned.get(kind, write)
-    return write
+        if kind not in _learned:
+            return write
+        write = _learned[kind]
+    return _shaped.get(kind) or _with_shape(kind, write) if for_result and write is not None else write
+
+
+@functools.lru_cache(maxsize=512)
+def _needs_no_register(kind: type, for_result: bool) -> bool:
+    """Whether `kind` is an enum of texts or numbers, or the named tuple of a result, that others find by its name."""
+    is_plain = bool(scalar_of(kind)) if issubclass(kind, enum.Enum) else for_result and named_fields(kind) is not None
+    return is_plain and _is_in_module(kind)
 
 
 @functools.lru_cache(maxsize=512)
@@ -351,6 +400,8 @@ def read_named(items: list[Any]) -> object:
     known = _known(name)
     if _data_only.get() and (known is None or known[0] not in BUILT_IN):
         return object()
+    if known is None and name.partition("#")[0] in _named:
+        raise EncodeError(f"a result with an object of the class {name!r}, whose fields are others in this process")
     if known is None:
         raise EncodeError(f"an object of the class {name!r}, which is not registered in this process")
     return _rebuilt(name, known, plain)
@@ -390,7 +441,14 @@ def _known(name: object) -> _Known | None:
     if name not in _named and not _data_only.get():
         if (read := reader_named(name)) is not None:
             return _Known(_OfLibrary, read)
-        _register_late(_loaded(name))
+        bare, is_shaped, _ = name.partition("#")
+        if bare not in _named:
+            _register_late(kind := _loaded(bare))
+            if kind is not None and _needs_no_register(kind, bool(is_shaped)):
+                _learn(kind)
+        known = _named.get(bare)
+        if is_shaped and known is not None and known.writing is not None and known.kind not in _shaped:
+            _with_shape(known.kind, known.writing[1])
     return _named.get(name)
 
 

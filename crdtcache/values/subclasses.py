@@ -1,7 +1,7 @@
 """Subclasses of built-in types: which of them are stored as the type that they extend.
 
-`StrEnum` members, Django's choices, numpy's scalars and freezegun's datetimes are equal to a plain value, and are
-stored as that. So `Status.PAID` comes back as "paid"; `register(Status)` makes it come back as `Status.PAID`.
+Numpy's scalars and freezegun's datetimes are equal to a plain value, and are stored as that. A `StrEnum` member stands
+for its text only in a key. In a value it stays a member (`registry`).
 
 Decision: an object is refused if its class adds attributes, or if no plain value is equal to it. For example, a
 `pendulum.DateTime` would come back as a `datetime`. A cached function's result would then have pendulum's methods after

@@ -134,6 +134,7 @@ def test_the_brackets_of_a_node_refresh_a_stale_value_too(clock):
 def test_a_default_buries_no_write_that_came_meanwhile(clock):
     class Meanwhile:
         tag = 200
+        all_values = False
 
         def encode(self, value):
             users.set(1, "meanwhile")

@@ -10,12 +10,13 @@ from crdtcache.values import registry
 
 @pytest.fixture(autouse=True)
 def registered():
-    tables = (registry._named, registry.WRITERS)
+    tables = (registry._named, registry.WRITERS, registry._learned)
     before = [dict(table) for table in tables]
     yield
     for table, former in zip(tables, before, strict=True):
         table.clear()
         table.update(former)
+    registry._forget_shapes()
     registry._writer_of_family.cache_clear()
 
 

@@ -53,8 +53,10 @@ def test_values_come_back_as_copies_by_every_way(codec):
     assert seen == [value, [1], [2], [3], value]
 
 
-def test_scalars_are_stored_as_they_are():
-    node = Node(codec=Json())
+def test_a_codec_can_let_scalars_be_stored_as_they_are():
+    with pytest.raises(EncodeError, match="all_values = False"):
+        Node(codec=Json())["k"] = b"bytes"
+    node = Node(codec=type("OnlyContainers", (Json,), {"all_values": False})())
     scalars = [None, True, 5, -(1 << 63), (1 << 64) - 1, 1.5, "text", b"\x00bytes"]
     for i, scalar in enumerate(scalars):
         node[i] = scalar
@@ -96,7 +98,7 @@ def test_a_tag_is_needed(tag):
 @pytest.mark.parametrize("value", ["token-1234", b"token-1234", "token-1234\ud83d", ["token-1234"]])
 def test_a_codec_for_all_values_gets_text_and_bytes(value):
     class Reversed:
-        tag, all_values = 201, True
+        tag = 201
 
         def encode(self, value):
             return MsgpackCodec().encode(value)[::-1]
@@ -108,14 +110,3 @@ def test_a_codec_for_all_values_gets_text_and_bytes(value):
     cache.update(secret=value, number=5)
     assert (cache["secret"], cache.incr("number")) == (value, 6)
     assert b"4321-nekot" in cache._assembly.converter.encoded(value)
-
-
-@pytest.mark.parametrize(("declared", "warnings"), [({}, 1), ({"all_values": False}, 0), ({"all_values": True}, 0)])
-def test_text_that_bypasses_a_codec_warns_unless_the_codec_has_chosen(declared, warnings, caplog):
-    node = Node(codec=type("Encrypting", (MsgpackCodec,), {"tag": 200, **declared})())
-    node.update(profile={"id": 1}, visits=7)
-    assert not caplog.text
-    node["token"] = "k3Vq8"
-    node["key"] = b"k3Vq8"
-    assert caplog.text.count("bypass the codec Encrypting") == warnings
-    assert "k3Vq8" not in caplog.text

@@ -100,10 +100,10 @@ def cache():
 @pytest.mark.parametrize(
     ("value", "kind"),
     [
-        (Status.PAID, str),
-        (Level.HIGH, int),
-        (Access.READ | Access.WRITE, int),
-        (Day.FIRST, dt.date),
+        (Status.PAID, Status),
+        (Level.HIGH, Level),
+        (Access.READ | Access.WRITE, Access),
+        (Day.FIRST, Day),
         (type("Text", (str,), {})("ä"), str),
         (type("Blob", (bytes,), {})(b"x"), bytes),
         (bytearray(b"x"), bytes),
@@ -123,7 +123,7 @@ def cache():
     ],
     ids=lambda each: each.__name__ if isinstance(each, type) else type(each).__name__,
 )
-def test_an_object_that_equals_a_built_in_value_is_stored_as_that(cache, value, kind):
+def test_an_object_that_equals_a_built_in_value_is_stored_as_that_unless_it_is_a_member(cache, value, kind):
     cache["alone"] = value
     cache["inside"] = {"k": [value, (value,)]}
     for back in (cache["alone"], cache["inside"]["k"][0], cache["inside"]["k"][1][0]):
