@@ -16,7 +16,7 @@ from typing import Any, Final, Unpack
 
 from crdtcache.cache.interfaces.cluster_view import Readiness
 from crdtcache.config.env_and_url import own_url, own_variables
-from crdtcache.config.resolution import Resolution, resolve
+from crdtcache.config.resolution import resolve
 from crdtcache.config.secrecy import SecretText, hides_secrets
 from crdtcache.errors import JoinRefused
 from crdtcache.network.other_clusters import warn_of_other_cluster
@@ -28,7 +28,6 @@ from crdtcache.runtime.node_arguments import NodeArguments
 from crdtcache.timeouts import TIMEOUTS
 
 _PROGRESS_S: Final = 2.0  # a long wait ends when no entry has arrived for this time
-_WITHOUT_URL: Final = "connect() without a URL"
 
 _log = logging.getLogger("crdtcache")
 
@@ -38,8 +37,7 @@ def connect(url: str | SecretText | None = None, **arguments: Unpack[NodeArgumen
     """The started node of this process, with the entries of its peers.
 
     The settings come from `url`, or else from CRDTCACHE_URL and the other variables. `arguments` are those of `Node`,
-    and override them. If nothing names peers or a port, the processes of this machine share the cache. With a URL
-    without hosts, such as crdtcache:///blog, those of one project do.
+    and override them. If nothing names peers or a port, the processes of this project on this machine share the cache.
 
     It waits for the entries for 10 seconds, and for up to 20 while more arrive. If no peer answers, the node begins
     with what it has, and goes on calling. The call blocks also in an event loop. A forked child waits in the same way,
@@ -64,30 +62,18 @@ class _SharedNode:
 
     def __init__(self, url: str | None, arguments: Mapping[str, Any]) -> None:
         self.call = _call(url, arguments)
-        self._arguments = arguments
-        self._resolution = resolve(url, arguments)
-        self._has_default_port = False
+        resolution = resolve(url, arguments)
+        if resolution.setup.lacks_url and "peers" not in resolution.arguments:
+            resolution = resolution.in_project()  # with a secret, any other node would wait for calls
+        self._resolution = resolution
         self._deadlines: dict[int, float] = {}  # by pid, because a forked child waits anew
         self._has_timed_out = False
         self._callers = 0
-        if not self._resolution.setup.lacks_url:
-            self._build(self._resolution)
-        elif self._resolution.arguments.get("cluster", "default") != "default":
-            self._use_own_port()
-        else:
-            self._has_default_port = True
-            self._build(self._resolution.adjusted(_WITHOUT_URL, {"peers": "localhost"}))
-
-    def _build(self, resolution: Resolution) -> None:
         self.node: Node[Any, Any] = resolution.build(Node)
         self._assembly = assembly_of(self.node)
         # No replica can run under gevent. As for an adapter, the node then follows one in a process of its own.
-        self._assembly.roles.adapted = self._arguments.get("one_copy_per_host") is not False
+        self._assembly.roles.adapted = arguments.get("one_copy_per_host") is not False
         self._assembly.lifecycle.on_resume = self._wait_in_child
-
-    def _use_own_port(self) -> None:
-        self._has_default_port = False
-        self._build(self._resolution.on_this_machine(_WITHOUT_URL))
 
     @property
     def is_closed(self) -> bool:
@@ -122,16 +108,8 @@ class _SharedNode:
     def _start(self) -> None:
         began_s = now()
         self.node.start()
-        try:
-            # A worker has waited for its replica in `start` already. A replica has read its disk there.
-            self._wait(now() - began_s if self._assembly.state.remote.exists else 0.0)
-        except JoinRefused:
-            if not self._has_default_port:
-                raise
-            self._give_up()  # another service of this machine has the port
-            self._use_own_port()
-            self._deadlines.clear()
-            self._start()
+        # A worker has waited for its replica in `start` already. A replica has read its disk there.
+        self._wait(now() - began_s if self._assembly.state.remote.exists else 0.0)
 
     def _give_up(self) -> None:
         self._assembly.lifecycle.close(TIMEOUTS.port_release_s)

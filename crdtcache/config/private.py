@@ -3,7 +3,10 @@
 Tests then cannot clear the cache of a development server. And their node follows a clock that they move, whereas a node
 with peers ignores a jump of its clock.
 
-Decision: only the nodes of `resolution` obey the variable, such as those of `connect()` and the adapters. `Node(...)`
+A run of pytest, `manage.py test` or `python -m unittest` has one unless the variable says no. For pytest, our plugin
+sets the variable.
+
+Decision: only the nodes of `resolution` are private, such as those of `connect()` and the adapters. `Node(...)`
 is what its arguments say, so a test can still build a real cluster.
 """
 
@@ -11,6 +14,7 @@ from __future__ import annotations
 
 import logging
 import os
+import sys
 from collections.abc import Mapping
 from functools import cache
 from typing import Any, Final
@@ -30,12 +34,26 @@ PRIVATE: Final[Mapping[str, Any]] = {
 
 
 def wants_privacy() -> bool:
-    """Whether the variable asks for private caches. Raises `ConfigError` for an unclear value."""
+    """Whether the caches of this process are private. Raises `ConfigError` for an unclear value of the variable."""
     text = os.environ.get(VARIABLE, "").strip()
+    if not text:
+        return _runs_unittest()
     try:
-        return bool(text and ARGUMENTS["follow"].from_text(text))  # it is read like any other switch
+        return bool(ARGUMENTS["follow"].from_text(text))  # it is read like any other switch
     except ValueError as error:
         raise ConfigError(f"{VARIABLE}={text!r}: {error}") from None
+
+
+def _runs_unittest() -> bool:
+    """Whether this is the runner of Django or of the standard library. Both import the application before any hook."""
+    is_django = sys.argv[1:2] == ["test"] and "django.core.management" in sys.modules
+    main = getattr(sys.modules.get("__main__"), "__spec__", None)
+    return is_django or getattr(main, "name", "") == "unittest.__main__"
+
+
+def is_test_run() -> bool:
+    """Whether a known runner of tests is this process, or has started it. pytest says so by a variable of its own."""
+    return _runs_unittest() or "pytest" in sys.modules or "PYTEST_CURRENT_TEST" in os.environ
 
 
 def is_private(settings: Settings) -> bool:
@@ -44,10 +62,11 @@ def is_private(settings: Settings) -> bool:
 
 
 def with_privacy(overrides: dict[str, Any]) -> dict[str, Any]:
-    """`overrides`, and `PRIVATE` over them if the variable asks for that. Raises `ConfigError` for an unclear value."""
+    """`overrides`, and `PRIVATE` over them if that is wanted. Raises `ConfigError` for an unclear value."""
     if not wants_privacy():
         return overrides
-    _say_once()
+    if not is_test_run():
+        _say_once()
     return {**overrides, **PRIVATE}
 
 

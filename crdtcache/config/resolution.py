@@ -4,8 +4,8 @@ Each source overrides those before it:
 
     the defaults < the preset < the URL < single variables < the code or the command line < CRDTCACHE_PRIVATE
 
-Decision: a value that loses, and a missing URL, are warnings and conditions. Refused: errors. Released programs rely
-on this order, and run on one machine without any variable.
+Decision: a value that loses, and a missing URL, are warnings and conditions, because a laptop and a build have no
+variables. A set-up that can only split a service in production is an error.
 """
 
 from __future__ import annotations
@@ -29,7 +29,8 @@ from crdtcache.config.env_and_url import (
     variable_of,
 )
 from crdtcache.config.preset import PRESET, with_preset
-from crdtcache.config.private import PRIVATE, VARIABLE, with_privacy
+from crdtcache.config.private import PRIVATE, VARIABLE, is_test_run, with_privacy
+from crdtcache.config.project import project_cluster
 from crdtcache.config.secrecy import masked
 from crdtcache.config.settings import ARGUMENTS
 from crdtcache.config.setup_report import NO_URL, SetupReport, Slip, of_new_node
@@ -44,6 +45,7 @@ N = TypeVar("N")
 
 _URL_IN_CODE: Final = "the URL in the code"
 _THE_PRESET: Final = "the preset"
+_THE_PROJECT: Final = "the project's folder"
 _ADMITTING: Final = ("secret", "tls", "insecure")
 # With one of these, a node without peers waits for the calls of other machines.
 _OF_A_SEED: Final = (*_ADMITTING, "advertise")
@@ -77,14 +79,22 @@ class Resolution:
         setup = self.setup._replace(sources={**sources, **dict.fromkeys(changed, source)})
         return replace(self, arguments={**self.arguments, **changed}, setup=setup)
 
-    def on_this_machine(self, source: str) -> Resolution:
+    def in_project(self) -> Resolution:
+        """The same for a node without a URL, which meets the processes of its project on this machine."""
+        if self.arguments.get("cluster", "default") != "default":
+            return self.on_this_machine(_THE_PROJECT)
+        if self.arguments.get("path"):  # a folder belongs to one cluster for good, but a project may move
+            return self.on_this_machine(_THE_PROJECT, port_of=project_cluster())
+        return self.adjusted(_THE_PROJECT, {"cluster": project_cluster()}).on_this_machine(_THE_PROJECT)
+
+    def on_this_machine(self, source: str, port_of: str = "") -> Resolution:
         """The same for a node that meets the processes of this machine, at a port that other clusters leave free.
 
         Under a reloader, the replica gets a process of its own, so that an edit logs nobody out. The results of the
         former code then count as misses, unless the preset shows that the cache serves production.
         """
         cluster = ARGUMENTS["cluster"].checked(self.arguments.get("cluster", "default"), "cluster")
-        address = f"localhost:{own_port(cluster)}"
+        address = f"localhost:{own_port(port_of or cluster)}"
         local = self.adjusted(source, {"peers": address, "listen": address})
         if not is_restarted_at_each_edit() or _THE_PRESET in self.setup.sources.values():
             return local
@@ -129,6 +139,11 @@ def resolve(
     url_source = f"{prefix}URL" if url is None else _URL_IN_CODE
     has_url = url is not None or url_source in os.environ
     is_local = has_url and may_share_machine and _is_of_one_machine(chosen)
+    if VARIABLE in os.environ and "follow" in forced and PRESET in chosen and not is_test_run():
+        raise ConfigError(
+            f"{VARIABLE} is set beside preset=production, so each process would have a cache of its own: remove that "
+            "variable in production, and give tests another URL"
+        )
     slips: list[Slip] = []
     if not (forced or PRIVATE.items() <= chosen.items()):  # a test run ignores the set-up on purpose
         if has_url:
@@ -139,9 +154,11 @@ def resolve(
         if url is not None or not is_second_cache:
             slips += _losses(assignments)
         if url is not None and is_local and not is_second_cache:
-            slips += _of_hidden_cluster()
+            _refuse_hidden_cluster()
     resolution = _with_defaults(assignments, slips, prefix)
     _log_slips(slips)
+    if resolution.setup.lacks_url and prefix == PREFIX and not any(map(chosen.get, _OF_A_SEED)):
+        return resolution.in_project()
     return resolution.on_this_machine(url_source) if is_local else resolution
 
 
@@ -208,8 +225,7 @@ def _of_no_url(variable: str, chosen: Mapping[str, Any], given: Mapping[str, Any
     if _names_no_place(chosen):
         text = (
             f"{variable} is not set, so this cache reaches no other host. In production, export the URL that "
-            f"`crdtcache init` has printed. On a laptop, export {variable}=crdtcache:///PROJECT, so that the "
-            "processes of that project share one cache"
+            f"`crdtcache init` has printed. On a laptop, {variable}=crdtcache:///PROJECT ends this warning"
         )
         yield Slip(NO_URL, variable, text)
     elif "listen" not in given and _has_only_an_address(chosen):
@@ -226,8 +242,12 @@ def _has_only_an_address(chosen: Mapping[str, Any]) -> bool:
 
 def _of_url(source: str, chosen: Mapping[str, Any], *, is_local: bool) -> Iterator[Slip]:
     """A template may have left the hosts out, or a shell the parameters."""
-    is_meant = is_local and not (PRESET in chosen and "region" in chosen)
-    if _names_no_place(chosen) and not is_meant:
+    if is_local and PRESET in chosen and "region" in chosen:
+        raise ConfigError(
+            f"{source} has a region and preset=production, but names no host, so each host would have a cache of its "
+            "own: give it the hosts, or remove the region"
+        )
+    if _names_no_place(chosen) and not is_local:
         text = f"{source} names no host, so this node calls no other host; for a cache of one process add ?listen=none"
         yield Slip("url", "peers", text)
     if seems_cut_off(chosen):
@@ -248,13 +268,17 @@ def _of_characters(source: str, url: str) -> Iterator[Slip]:
         yield Slip("url", name, text)
 
 
-def _of_hidden_cluster() -> Iterator[Slip]:
+def _refuse_hidden_cluster() -> None:
     """The URL of a laptop may have stayed in the code."""
-    with suppress(ConfigError):
-        if "peers" in dict(from_url_variable(PREFIX, os.environ)):
-            note_read()
-            text = f"{PREFIX}URL is overridden by {_URL_IN_CODE}, which has no hosts: remove that one"
-            yield Slip("overridden", "peers", text)
+    try:
+        hidden = dict(from_url_variable(PREFIX, os.environ))
+    except ConfigError:  # a variable that is not used may be wrong
+        return
+    if "peers" in hidden:
+        raise ConfigError(
+            f"{PREFIX}URL is overridden by {_URL_IN_CODE}, which has no hosts, so each host would have a cache of its "
+            "own: remove that one. For a second cache on this machine, give its URL the host localhost and a free port"
+        )
 
 
 def _losses(assignments: Sequence[_Assignment]) -> Iterator[Slip]:

@@ -116,10 +116,43 @@ def test_without_settings_it_shares_with_this_machine_and_says_so_once(caplog):
 
 @pytest.mark.usefixtures("laptop")
 @pytest.mark.parametrize("cluster", ["blog", "default"])
-def test_another_project_on_the_default_port_does_not_keep_the_workers_apart(cluster):
+def test_a_node_on_the_default_port_does_not_keep_the_workers_apart(cluster):
     with Node(["localhost"], cluster="neighbour"):
         crdtcache.connect(cluster=cluster)["user:42"] = "Ada"
         assert crdtcache.connect(cluster=cluster, ttl="1h")["user:42"] == "Ada"
+
+
+@pytest.mark.usefixtures("laptop")
+def test_each_project_has_a_cache_of_its_own_which_its_adapters_share(monkeypatch):
+    crdtcache.connect()["user:42"] = "Ada"
+    with Node.from_env() as of_adapter:
+        assert of_adapter.wait_ready(60)
+        assert of_adapter["user:42"] == "Ada"
+    monkeypatch.setattr(resolution, "project_cluster", lambda: "blog")
+    assert "user:42" not in crdtcache.connect(ttl="1h")
+
+
+@pytest.mark.usefixtures("laptop")
+def test_a_folder_without_a_url_stays_readable_when_its_project_moves(tmp_path, monkeypatch):
+    with crdtcache.connect(path=tmp_path) as cache:
+        cache["user:42"] = "Ada"
+    monkeypatch.setattr(resolution, "project_cluster", lambda: "moved")
+    assert crdtcache.connect(path=tmp_path)["user:42"] == "Ada"
+
+
+def test_the_programs_of_a_project_agree_on_its_name(tmp_path):
+    program = "from crdtcache.config.project import project_cluster; print(project_cluster())"
+    for file in ("shop/pyproject.toml", "shop/jobs/nightly.py", "blog/manage.py", "tools/.git", "tools/bin/gunicorn"):
+        (tmp_path / file).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / file).write_text(program)
+
+    def name(folder, *words):
+        return subprocess.check_output([sys.executable, *words], cwd=tmp_path / folder, text=True, timeout=60)
+
+    shop = name("shop/jobs", "-c", program)
+    assert shop.startswith("shop-")
+    assert name("blog", "../shop/jobs/nightly.py") == name("shop", "../tools/bin/gunicorn") == shop
+    assert name("shop", "../blog/manage.py").startswith("blog-")
 
 
 def test_a_private_cache_calls_nobody(peer, monkeypatch):

@@ -91,15 +91,15 @@ def test_a_condition_names_the_old_settings_and_who_keeps_them(host, sharing):
 )
 def test_a_command_without_the_variables_of_the_service_warns(host, variables, warnings):
     program = (
-        "import crdtcache, crdtcache.network.connecting.tcp_sockets as sockets\n"
-        f"sockets.DEFAULT_PORT = {free_port()}\n"
+        "import crdtcache, crdtcache.config.resolution as resolution\n"
+        f"resolution.own_port = lambda _: {free_port()}\n"
         "crdtcache.Node.from_env().start().clear()"
     )
     with Worker(host, name="web", cluster="shop") as web:
         assert web("cache.wait_ready(60)")
         environment = {"TMPDIR": str(host), **variables}
         done = subprocess.run([sys.executable, "-c", program], env=environment, capture_output=True, check=True)
-    assert done.stderr.count(b"do not share their cache") == warnings
+    assert done.stderr.count(b"the cluster 'shop' runs on this machine") == warnings
 
 
 @pytest.mark.parametrize(("is_running", "warnings"), [(True, 1), (False, 0)])

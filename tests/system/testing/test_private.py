@@ -1,4 +1,4 @@
-"""One setting gives a test run a cache of its own, in which time can move, whatever the environment names."""
+"""A test run has a cache of its own, in which time can move, whatever the environment names."""
 
 from __future__ import annotations
 
@@ -46,11 +46,41 @@ def run(tmp_path):
         yield run
 
 
-def test_the_setting_of_pytest_holds_from_the_first_import(tmp_path, run):
-    (tmp_path / "pytest.ini").write_text("[pytest]\ncrdtcache_private = true")
+def test_pytest_has_a_private_cache_from_the_first_import(tmp_path, run):
     (tmp_path / "conftest.py").write_text("from crdtcache import Node\ncache = Node.from_env().start()")
     (tmp_path / "test_it.py").write_text(f"{TRAVEL}\nfrom conftest import cache\ndef test_it(): travel(cache)")
     assert "1 passed" in run("-m", "pytest", "-q")
+
+
+SHARING = """
+import crdtcache
+
+def test_it():
+    assert crdtcache.connect(path=None, one_copy_per_host=False)["of the developer"] == 1
+"""
+
+
+@pytest.mark.parametrize(("setting", "variables"), [("crdtcache_private = false", {}), ("", {"PRIVATE": "0"})])
+def test_a_run_of_pytest_can_ask_for_the_shared_cache(tmp_path, run, setting, variables):
+    (tmp_path / "pytest.ini").write_text(f"[pytest]\n{setting}")
+    (tmp_path / "test_it.py").write_text(SHARING)
+    assert "1 passed" in run("-m", "pytest", "-q", **variables)
+
+
+def test_unittest_has_a_private_cache(tmp_path, run):
+    (tmp_path / "test_it.py").write_text(
+        f"{TRAVEL}\nimport crdtcache, unittest\ncache = crdtcache.connect()\n"
+        "class It(unittest.TestCase):\n    def test_it(self): travel(cache)"
+    )
+    assert "Ran 1 test" in run("-m", "unittest")
+
+
+def test_outside_of_tests_the_variable_cannot_cut_production_off():
+    url = "crdtcache://127.0.0.1:1/shop?preset=production"
+    variables = {"CRDTCACHE_URL": url, "CRDTCACHE_PRIVATE": "1", "PATH": os.environ["PATH"]}
+    command = [sys.executable, "-c", "import crdtcache; crdtcache.connect()"]
+    done = subprocess.run(command, env=variables, capture_output=True, text=True, timeout=60, check=False)
+    assert "ConfigError: CRDTCACHE_PRIVATE is set beside preset=production" in done.stderr
 
 
 EACH_TEST = """
@@ -78,14 +108,14 @@ def test_it(name, year):
 
 
 def test_one_more_line_empties_the_cache_before_each_test(tmp_path, run):
-    (tmp_path / "pytest.ini").write_text("[pytest]\ncrdtcache_private = true\nusefixtures = empty_cache")
+    (tmp_path / "pytest.ini").write_text("[pytest]\nusefixtures = empty_cache")
     (tmp_path / "test_it.py").write_text(EACH_TEST)
     assert "3 passed" in run("-m", "pytest", "-q")
 
 
 def test_only_a_private_cache_is_emptied(request, monkeypatch):
     monkeypatch.delenv("CRDTCACHE_PRIVATE", raising=False)
-    with pytest.raises(pytest.fail.Exception, match="crdtcache_private = true"):
+    with pytest.raises(pytest.fail.Exception, match="crdtcache_private = false"):
         request.getfixturevalue("empty_cache")
 
 
@@ -118,8 +148,8 @@ def test_the_runner_of_django_ignores_variables_and_locations(tmp_path, run):
         f"{TRAVEL}\nfrom django.core.cache import caches\nfrom django.test import SimpleTestCase\n"
         "class It(SimpleTestCase):\n    def test_it(self): travel(caches['default']), travel(caches['other'])"
     )
-    said = run("-m", "django", "test", "--settings=settings", PRIVATE="1")
-    assert ("Ran 1 test" in said, said.count("CRDTCACHE_PRIVATE is set")) == (True, 1)
+    said = run("-m", "django", "test", "--settings=settings")
+    assert ("Ran 1 test" in said, "crdtcache" in said) == (True, False)
 
 
 def test_it_overrides_arguments_but_keeps_other_settings_and_leaves_the_constructor_alone(monkeypatch):

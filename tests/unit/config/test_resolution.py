@@ -106,10 +106,15 @@ def test_a_url_without_hosts_meets_at_the_port_of_its_project(variables, caplog,
     assert make(secret=SECRET).status()["settings"]["listen"] == "auto", "other machines may call a seed"
 
 
-def test_the_url_of_a_laptop_does_not_hide_that_of_production_in_silence(variables):
+def test_the_url_of_a_laptop_does_not_hide_that_of_production(variables):
     variables(URL=URL)
-    [slip] = slips_of(of_adapter("crdtcache:///blog"))
-    assert "CRDTCACHE_URL is overridden by the URL in the code" in slip
+    with pytest.raises(ConfigError, match="CRDTCACHE_URL is overridden by the URL in the code"):
+        of_adapter("crdtcache:///blog")
+
+
+def test_a_template_has_left_the_hosts_of_production_out():
+    with pytest.raises(ConfigError, match="names no host"):
+        of_adapter("crdtcache:///shop?region=eu&preset=production")
 
 
 def test_a_url_and_a_secret_may_be_wrapped():
