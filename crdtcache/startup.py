@@ -19,7 +19,6 @@ from crdtcache.config.env_and_url import own_url, own_variables
 from crdtcache.config.resolution import resolve
 from crdtcache.config.secrecy import SecretText, hides_secrets
 from crdtcache.errors import JoinRefused
-from crdtcache.network.other_clusters import warn_of_other_cluster
 from crdtcache.node import Node, assembly_of
 from crdtcache.process.app_servers import forks_unsafely
 from crdtcache.process.reloads import close_former
@@ -65,7 +64,6 @@ class _SharedNode:
         resolution = resolve(url, arguments)
         if resolution.setup.lacks_url and "peers" not in resolution.arguments:
             resolution = resolution.in_project()  # with a secret, any other node would wait for calls
-        self._resolution = resolution
         self._deadlines: dict[int, float] = {}  # by pid, because a forked child waits anew
         self._has_timed_out = False
         self._callers = 0
@@ -93,8 +91,6 @@ class _SharedNode:
                 self._assembly.lifecycle.start_later(self._start_in_worker)
             else:
                 self._start()
-                if self._resolution.setup.lacks_url and not self._callers:
-                    warn_of_other_cluster({peer.name for peer in self.node.peers})
         except Exception:
             self._give_up()
             _connections.pop(id(self), None)

@@ -51,9 +51,14 @@ def _runs_unittest() -> bool:
     return is_django or getattr(main, "name", "") == "unittest.__main__"
 
 
+def runs_tests() -> bool:
+    """Whether this process is a known runner of tests."""
+    return _runs_unittest() or "_pytest.config" in sys.modules
+
+
 def is_test_run() -> bool:
-    """Whether a known runner of tests is this process, or has started it. pytest says so by a variable of its own."""
-    return _runs_unittest() or "pytest" in sys.modules or "PYTEST_CURRENT_TEST" in os.environ
+    """Whether this process is such a runner, or pytest has started it."""
+    return runs_tests() or "PYTEST_CURRENT_TEST" in os.environ
 
 
 def is_private(settings: Settings) -> bool:

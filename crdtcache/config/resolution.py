@@ -33,7 +33,7 @@ from crdtcache.config.private import PRIVATE, VARIABLE, is_test_run, with_privac
 from crdtcache.config.project import project_cluster
 from crdtcache.config.secrecy import masked
 from crdtcache.config.settings import ARGUMENTS
-from crdtcache.config.setup_report import NO_URL, SetupReport, Slip, of_new_node
+from crdtcache.config.setup_report import NO_URL, THE_PRESET, SetupReport, Slip, of_new_node
 from crdtcache.config.unread_variables import note_read
 from crdtcache.config.url_damage import seems_cut_off
 from crdtcache.context_variables import assigned
@@ -44,7 +44,6 @@ from crdtcache.process.socket_folder import check_for_hosts
 N = TypeVar("N")
 
 _URL_IN_CODE: Final = "the URL in the code"
-_THE_PRESET: Final = "the preset"
 _THE_PROJECT: Final = "the project's folder"
 _ADMITTING: Final = ("secret", "tls", "insecure")
 # With one of these, a node without peers waits for the calls of other machines.
@@ -96,7 +95,7 @@ class Resolution:
         cluster = ARGUMENTS["cluster"].checked(self.arguments.get("cluster", "default"), "cluster")
         address = f"localhost:{own_port(port_of or cluster)}"
         local = self.adjusted(source, {"peers": address, "listen": address})
-        if not is_restarted_at_each_edit() or _THE_PRESET in self.setup.sources.values():
+        if not is_restarted_at_each_edit() or THE_PRESET in self.setup.sources.values():
             return local
         local = replace(local, setup=local.setup._replace(follows_edits=True))
         if self.arguments.keys().isdisjoint(_OF_A_CHOSEN_PLACE) and _can_spawn_replica():
@@ -201,7 +200,7 @@ def _with_defaults(assignments: Sequence[_Assignment], slips: Sequence[Slip], pr
         arguments = with_preset({assignment.name: assignment.value for assignment in assignments}, {})
     except ConfigError as error:
         raise _with_source(error, prefix, sources) from None
-    defaults = {name: _THE_PRESET if name in arguments else "default" for name in ARGUMENTS}
+    defaults = {name: THE_PRESET if name in arguments else "default" for name in ARGUMENTS}
     return Resolution(arguments, SetupReport(defaults | sources, tuple(slips)), prefix)
 
 

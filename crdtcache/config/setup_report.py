@@ -7,6 +7,8 @@ from contextvars import ContextVar
 from typing import Final, NamedTuple
 
 NO_URL: Final = "no-url"
+THE_PRESET: Final = "the preset"
+"""The source of the settings that `preset=production` stands for."""
 
 
 class Slip(NamedTuple):

@@ -1,26 +1,44 @@
-"""Names the cluster that runs on this machine beside a process without its URL, such as a cron job."""
+"""Names the clusters that run on this machine beside a process without their URL, such as a cron job."""
 
 from __future__ import annotations
 
 import logging
 import os
-from collections.abc import Collection
 from contextlib import suppress
+from typing import Any, Final
 
 from crdtcache.network.control_client import nodes
-from crdtcache.process.socket_folder import other_users
+from crdtcache.process.socket_folder import other_user_ids, other_users
+
+_LOST: Final = "and no write, delete or clear of this process reaches it: a job needs its service's CRDTCACHE_URL"
 
 _log = logging.getLogger("crdtcache")
 
 
-def warn_of_other_cluster(peers: Collection[str]) -> None:
-    """Log the clusters of this machine in which none of the `peers` of this process is."""
-    lost = "and no write, delete or clear of this process reaches it: a job needs its service's CRDTCACHE_URL"
-    with suppress(OSError, ValueError, RuntimeError):  # the folder of the sockets is unusable, or no thread starts
-        found = [node for _, node in nodes() if "cluster" in node and node["pid"] != os.getpid()]
-        set_up = [node for node in found if not (node.get("private") or node.get("lacks_url"))]
-        joined = {node["cluster"] for node in set_up if node["name"] in peers}
-        for cluster in sorted({node["cluster"] for node in set_up} - joined):
-            _log.warning("the cluster %r runs on this machine, %s", cluster, lost)
-        for user in other_users() if not set_up else ():
-            _log.warning("the user %s seems to run a node on this machine, %s", user, lost)
+def production_beside(listen: str | None, *, warns: bool) -> str:
+    """The name of a cluster with `preset=production` on this machine, or "". With `warns`, log any other cluster.
+
+    The nodes with the address `listen` do not count, because this process meets them.
+    """
+    found = [node for node in _all_nodes() if "cluster" in node and node["pid"] != os.getpid()]
+    set_up = [node for node in found if not (node.get("private") or node.get("lacks_url"))]
+    apart = [node for node in set_up if listen == "auto" or node.get("listen") != listen]
+    if warns:
+        for cluster in sorted({node["cluster"] for node in apart}):
+            _log.warning("the cluster %r runs on this machine, %s", cluster, _LOST)
+        with suppress(OSError):
+            for user in other_users() if not found else ():
+                _log.warning("the user %s seems to run a node on this machine, %s", user, _LOST)
+    return next((str(node["cluster"]) for node in apart if node.get("production")), "")
+
+
+def _all_nodes() -> list[dict[str, Any]]:
+    """The nodes that this user may ask. For root, those are the nodes of all users."""
+    users: list[int | None] = [None]
+    found = []
+    with suppress(OSError):
+        users += other_user_ids()
+    for user in users:
+        with suppress(OSError, ValueError, RuntimeError):  # the folder of the sockets is unusable, or no thread starts
+            found += [node for _, node in nodes(user=user)]
+    return found

@@ -34,6 +34,7 @@ from crdtcache.process.platforms import now
 from crdtcache.timeouts import CLOSE_S, TIMEOUTS
 
 _LAST_S: Final = 1.0
+_FAILED: Final = 120  # the status with which Python itself reports a failed cleanup
 _CAPTURED_SIGNALS: Final = PrivatePart("uvicorn", "_captured_signals", "each shutdown of a server closes the nodes")
 # The cleanup calls, each with the pid that registered it. They run in reverse order.
 _calls: Final[dict[Callable[[], object], int]] = {}
@@ -63,6 +64,32 @@ class _LastExitHook:
         # test covers an object that was registered during the exit, which `atexit` never calls.
         if self._called or not threading.main_thread().is_alive():
             _make_calls()
+
+
+class _Unflushable:
+    """Stands in for `sys.stderr` in a process that must fail. Python exits with `_FAILED` if its last flush fails.
+
+    Decision: no `os._exit`, which would skip the rest of Python's cleanup, such as the flush of the program's files.
+    """
+
+    closed = False
+
+    def __init__(self, stream: Any) -> None:
+        self._stream = stream
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._stream, name)
+
+    def flush(self) -> None:
+        """Flush the real stream, and fail if the caller is the interpreter itself."""
+        self._stream.flush()
+        if sys._getframe().f_back is None:  # noqa: SLF001
+            raise OSError("the changes of this process have reached nobody")
+
+
+def fail_at_exit() -> None:
+    """Give this process a status other than 0. It is for a cleanup call, which can no longer raise `SystemExit`."""
+    sys.stderr = _Unflushable(sys.stderr)
 
 
 def _make_calls() -> None:
@@ -121,7 +148,7 @@ def _hook_into_os() -> None:
                 longest_s = max([CLOSE_S, *_locks.values()])
                 _make_calls_within(TIMEOUTS.exit_s + longest_s - CLOSE_S)
         finally:
-            exit_now(status)
+            exit_now(_FAILED if status == 0 and isinstance(sys.stderr, _Unflushable) else status)
 
     # Give the wrapper the original's name, so that it can still be pickled, as for `pool.submit(os._exit, 1)`.
     _exit.__module__, _exit.__qualname__ = "os", "_exit"

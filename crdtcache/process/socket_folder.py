@@ -83,17 +83,25 @@ def _exists(pid: str) -> bool:
     return True
 
 
-def other_users() -> list[str]:
-    """The names of other users that seem to run nodes on this host. `sudo -u` takes each of them."""
-    own, found = directory(), []
+def other_user_ids() -> list[int]:
+    """The other users that seem to run nodes on this host."""
+    own = directory()
+    found = []
     for folder in sorted(own.parent.glob("crdtcache-*")):
         user = folder.name.removeprefix("crdtcache-")
         if folder == own or not user.isdecimal() or folder.lstat().st_uid != int(user):
             continue
-        if os.access(folder, os.R_OK) and not any(folder.glob("*.sock")):
-            continue  # no sockets are left, so this user runs no node
+        if not os.access(folder, os.R_OK) or any(folder.glob("*.sock")):
+            found.append(int(user))
+    return found
+
+
+def other_users() -> list[str]:
+    """The names of those users. `sudo -u` takes each of them."""
+    found = []
+    for user in other_user_ids():
         try:
-            found.append(folder.owner())
+            found.append(directory(user).owner())
         except KeyError:  # a uid without a user name, which `sudo -u` takes as '#uid'
             found.append(f"'#{user}'")
     return found

@@ -345,7 +345,8 @@ cache = Node(peers=["127.0.0.1:1"], listen="127.0.0.1:0")
 load = cache.cached(ttl=60, key="user:{{user_id}}")(lambda user_id: user_id)
 {use}
 """
-    ended = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, timeout=30, check=True)
+    ended = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, timeout=30, check=False)
+    assert ended.returncode == (120 if "invalidate" in script.splitlines()[-1] else 0)
     assert ("never started" in ended.stderr) is told
 
 

@@ -1,0 +1,103 @@
+"""Keeps a process that is outside its cluster from succeeding with a delete or a log-out that reaches nobody.
+
+A removal raises only on evidence: the node is closed, its peers refuse it, or it has no URL beside a production node.
+Silence is no evidence, because a region that is cut off must go on. What silence has swallowed shows at the end
+instead: a process whose changes no replica and no disk has got exits with a status other than 0.
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import TYPE_CHECKING
+
+from crdtcache.cache.state.node_state import NodeState
+from crdtcache.config.addresses import DEFAULT_PORT, parse_peers
+from crdtcache.config.private import runs_tests
+from crdtcache.errors import StateError
+from crdtcache.network.other_clusters import production_beside
+from crdtcache.network.run_phase import NetworkState, Phase, Running
+from crdtcache.process.exit_hooks import at_exit, fail_at_exit, not_at_exit
+
+if TYPE_CHECKING:
+    from crdtcache.runtime.roles import Roles
+
+_log = logging.getLogger("crdtcache")
+
+
+class Outsider:
+    """Tells whether one node is known to be outside its cluster, and whether it has ended with undelivered changes."""
+
+    def __init__(self, roles: Roles, state: NodeState, run: NetworkState) -> None:
+        self._roles = roles
+        self._state = state
+        self._run = run
+        self._production = ""  # the production cluster that ran on this machine when this node started without a URL
+        self._first_unsent = 0  # that of the last driver, after its end
+
+    def look_around(self) -> None:
+        """Before a start, ask the other nodes of this machine, unless the settings say where this one belongs."""
+        settings = self._roles.settings
+        is_open_to_calls = bool(settings.secret or settings.tls or settings.insecure)
+        names_nothing = settings.listen == "auto" and not (settings.peers or self._roles.may_follow or is_open_to_calls)
+        if settings.control and (settings.setup.lacks_url or names_nothing):
+            self._production = production_beside(settings.listen, warns=settings.setup.lacks_url)
+
+    def has_left(self) -> bool:
+        """Whether the node is closed, and had other nodes."""
+        if self._run.phase is not Phase.CLOSED:
+            return False
+        seeks_peers = bool(self._roles.settings.peers) or self._roles.may_follow
+        return seeks_peers or self._state.remote.exists or bool(self._state.cluster.peers(fresh=False))
+
+    def check(self) -> None:
+        """Raise `StateError` if a change of this node can reach nobody."""
+        if self._production:
+            raise StateError(
+                f"this change would reach nobody: the production cluster {self._production!r} runs on this machine, "
+                "and this process lacks its CRDTCACHE_URL. For a cache of its own, use crdtcache:///NAME or listen=None"
+            )
+        if self.has_left():
+            raise StateError("this change would reach nobody: the node is closed; call start() to join again")
+        if self._run.refusal and (refusal := self._roles.refusal()):
+            raise StateError(f"this change would reach nobody: {refusal}")
+
+    def begin(self) -> None:
+        """Call it before a driver starts, so that the check at the exit comes after that driver's close."""
+        self._first_unsent = 0
+        at_exit(self._check_at_exit)
+
+    def end(self, driver: Running | None) -> None:
+        """Note what `driver` has left unsent. If that includes no change, the exit need not ask again."""
+        if driver is not None:
+            self._first_unsent = driver.first_unsent
+        if not self._has_lost_changes(self._first_unsent):
+            not_at_exit(self._check_at_exit)
+
+    def after_fork(self) -> None:
+        """The changes until now are the parent's to deliver."""
+        self._state.gate.last_change = 0
+        not_at_exit(self._check_at_exit)
+
+    def _check_at_exit(self) -> None:
+        driver = self._run.driver
+        self.fail_if_lost(self._first_unsent if driver is None else driver.first_unsent)
+
+    def fail_if_lost(self, first_unsent: int) -> None:
+        """Let the process fail if a change is among the writes from the stamp `first_unsent` on; 0 stands for none."""
+        if self._has_lost_changes(first_unsent):
+            _log.error("no replica and no disk has got the last changes of this process, so it exits with an error")
+            fail_at_exit()
+
+    def _has_lost_changes(self, first_unsent: int) -> bool:
+        if not 0 < first_unsent <= self._state.gate.last_change:
+            return False
+        is_tested = self._roles.settings.clock is not None or runs_tests()  # tests cut nodes off on purpose
+        return not is_tested and (self._state.remote.exists or not self._is_of_one_machine())
+
+    def _is_of_one_machine(self) -> bool:
+        """Whether the only seed is this node's own port on loopback. Such a cache ends with its last process."""
+        settings = self._roles.settings
+        if callable(settings.peers) or len(seeds := parse_peers(settings.peers or ())) != 1:
+            return False
+        is_own = seeds[0].port == DEFAULT_PORT if settings.listen == "auto" else str(seeds[0]) == settings.listen
+        return is_own and seeds[0].loopback

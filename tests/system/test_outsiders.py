@@ -1,0 +1,101 @@
+"""A process that is outside its cluster does not succeed with a change that reaches nobody."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+from crdtcache import JoinRefused, Node, StateError
+from crdtcache.testing import LocalCluster
+from tests.ports import free_port
+
+REMOVALS = {
+    "delete": lambda cache: cache.delete("a"),
+    "delete_many": lambda cache: cache.delete_many(["a"]),
+    "expire": lambda cache: cache.expire("a", 0),
+    "tags": lambda cache: cache.invalidate_tags("prices"),
+    "namespace": lambda cache: cache.namespace("user").clear(),
+}
+
+
+def assert_only_removals_raise(cache, reason):
+    for remove in REMOVALS.values():
+        with pytest.raises(StateError, match=reason):
+            remove(cache)
+    assert cache.cached(key="double:{number}")(lambda number: 2 * number)(4) == 8
+
+
+def job(code, **variables):
+    command = [sys.executable, "-c", f"import crdtcache, os\nfrom crdtcache import Node\n{code}"]
+    return subprocess.run(command, env=os.environ | variables, capture_output=True, text=True, timeout=120, check=False)
+
+
+def test_a_closed_node_removes_nothing_until_it_has_joined_again():
+    with LocalCluster(2) as (cache, _):
+        cache.close()
+        assert_only_removals_raise(cache, "closed")
+        assert not cache.start().delete("a")
+
+
+def test_a_closed_node_without_peers_goes_on():
+    with Node(listen=None) as cache:
+        cache["a"] = 1
+    assert cache.delete("a")
+
+
+@pytest.mark.parametrize("role", [{"listen": None}, {"follow": True}])
+def test_a_refused_node_removes_nothing(role):
+    with (
+        Node(cluster="shop", listen="127.0.0.1:0") as shop,
+        Node([shop.status()["address"]], cluster="blog", close_timeout=1, **role) as blog,
+    ):
+        with pytest.raises(JoinRefused):
+            blog.wait_ready(60)
+        assert_only_removals_raise(blog, "another cluster")
+
+
+@pytest.mark.parametrize("role", [{"listen": None}, {"follow": True}])
+def test_silence_makes_no_removal_raise(role):
+    cache = Node([f"127.0.0.1:{free_port()}"], **role).start()
+    cache.clear()
+    cache.close(0.1)
+
+
+@pytest.mark.slow
+def test_a_job_without_the_url_fails_only_beside_production():
+    url = f"crdtcache://127.0.0.1:{free_port()}/shop?one_copy_per_host=false"
+    with Node.from_url(url, listen="127.0.0.1:0", close_timeout=1):
+        assert job("crdtcache.connect().delete('a')").returncode == 0
+    with Node.from_url(f"{url}&preset=production"):
+        assert "the production cluster" in job("crdtcache.connect().delete('a')").stderr
+        assert "the production cluster" in job("Node().start().delete('a')").stderr
+        assert job("crdtcache.connect().get('a'), Node(listen=None).start().delete('a')").returncode == 0
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("role", ["follow=True", "listen=None"])
+@pytest.mark.parametrize(
+    ("code", "status"),
+    [
+        ("cache.start().invalidate_tags('prices')", 120),
+        ("cache.start().set('a', 1), cache.close()", 120),
+        ("cache.start().set('a', 1), os._exit(0)", 120),
+        ("cache.start().cached(key='a')(lambda: 1)()", 0),
+    ],
+)
+def test_the_status_tells_whether_changes_have_reached_nobody(role, code, status, tmp_path):
+    report = tmp_path / "report"
+    made = f"cache = Node(['127.0.0.1:{free_port()}'], {role}, close_timeout=0.5)"
+    done = job(f"report = open('{report}', 'w', buffering=1)\nreport.write('done')\n{made}\n{code}")
+    assert (done.returncode, "exits with an error" in done.stderr) == (status, bool(status)), done.stderr
+    assert report.read_text() == "done" or "_exit" in code
+
+
+@pytest.mark.slow
+def test_a_disk_has_the_changes_and_a_node_that_was_never_started_has_not(tmp_path):
+    peers = [f"127.0.0.1:{free_port()}"]
+    assert job(f"Node({peers}, listen=None, path='{tmp_path}').start().delete('a')").returncode == 0
+    assert job(f"Node({peers}, listen=None).delete('a')").returncode == 120
