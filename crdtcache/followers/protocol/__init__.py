@@ -13,7 +13,7 @@ The rules are under "Followers" in `core/RULES.md`.
   `stream_and_lease` talks to the upstream, and `hidden_values` hides the old values of a new one.
 - In the replica: `upstream` answers, with the records of `served_followers` and their `lent_origins`. `apply_writes`
   hands their writes to `core.follower_relay`, and `barrier` waits until no follower shows an old value. `deputy`
-  chooses the follower that runs event handlers.
+  chooses the follower that runs event handlers, and `missed_members` the members that a successor need not await.
 - On both sides: `messages` has the frames, `value_fetches` the call for an evicted value, and `extensions` the new
   expiries of sliding entries. `core.wire.replica_calls` declares all calls.
 - `role_machine` decides when a node changes its role, and `crdtcache.runtime` carries that out.

@@ -328,6 +328,33 @@ def test_a_successor_awaits_a_host_that_may_have_a_log_out_which_its_disk_lacks(
         assert sim.call(lambda cache: Sessions(cache).get(token), at="node-1") is None
 
 
+@pytest.mark.parametrize("phase_s", [0, 0.3, 0.6])
+def test_a_successor_does_not_await_a_host_that_has_missed_a_keepalive(phase_s):
+    with hosts(join_timeout="1d") as sim:
+        kept, ended = (sim.call(lambda cache: Sessions(cache).log_in(7), at="node-2") for _ in range(2))
+        sleep(3 + phase_s)
+        sim.call(lambda cache: Sessions(cache).log_out(ended), at="node-2")
+        sim.fault("power", "node-2", 100)
+        sleep(1.8)
+        sim.fault("kill", "node-1", 0.001, process="replica")
+        sleep(0.01)
+        session, took_s = sim.call(timed, lambda cache: Sessions(cache).get(kept), at="node-1")
+        assert session == {"user": 7}
+        assert took_s < 1
+        assert sim.call(lambda cache: Sessions(cache).get(ended), at="node-1") is None
+
+
+def test_a_successor_awaits_a_host_that_has_outlived_the_kill_although_its_disk_had_all_writes():
+    with hosts(join_timeout="1d") as sim:
+        token = sim.call(lambda cache: confirmed(cache, Sessions(cache).log_in, 7), at="node-1")
+        sleep(5)
+        kill_and_hold(sim, "node-1", 3)
+        sim.call(lambda cache: Sessions(cache).log_out(token), at="node-2")
+        sim.fault("pause", "node-2", 15)
+        sleep(5)
+        assert sim.call(lambda cache: Sessions(cache).get(token), at="node-1") is None
+
+
 def test_a_successor_keeps_its_deletes_for_a_host_that_was_missed():
     with hosts() as sim:
         sim.call(lambda cache: confirmed(cache, cache.set, "token", 1), at="node-1")

@@ -1,0 +1,35 @@
+"""Finds the silent members that the successor of this replica need not await. Rule: "refounded" (R6).
+
+Decision: a member must have missed a keepalive. It is not enough that the disk has all its writes. A member that was
+heard until the kill may live on for a moment, and confirm a log-out that no disk here has.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Mapping
+
+from crdtcache.core.clock import MS
+from crdtcache.followers.protocol.apply_writes import Checkpoints
+
+
+class MissedMembers:
+    """Tracks the linked members that are overdue, and whose last frame the disk has saved."""
+
+    def __init__(self, keepalive_ms: int) -> None:
+        self.origins: frozenset[int] = frozenset()
+        self._overdue_ns = 5 * keepalive_ms * MS // 4
+        self._saved_ns = 0  # the disk has whatever arrived before this time
+        # Checkpoints that are not saved yet, each with a time before it was taken.
+        self._saving: deque[tuple[int, int]] = deque(maxlen=16)
+
+    def review(self, heard_ns: Mapping[int, int], checkpoints: Checkpoints | None, now_ns: int) -> None:
+        """Update `origins`. `heard_ns` has the time of each linked member's last frame."""
+        if checkpoints is None:
+            self._saved_ns = now_ns
+        else:
+            self._saving.append((checkpoints.taken + 1, now_ns))
+            while self._saving and self._saving[0][0] <= checkpoints.saved:
+                self._saved_ns = self._saving.popleft()[1]
+        before_ns = min(self._saved_ns, now_ns - self._overdue_ns)
+        self.origins = frozenset(origin for origin, at_ns in heard_ns.items() if at_ns < before_ns)
