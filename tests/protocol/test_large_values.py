@@ -621,7 +621,7 @@ def test_pages_that_are_deleted_on_their_way_do_not_hold_up_later_ones() -> None
     assert visible(world, "b") == PAGE
 
 
-def test_a_write_that_loses_to_an_awaited_value_is_acknowledged_when_that_is_here() -> None:
+def test_a_write_that_loses_to_an_awaited_value_hides_the_former_one_and_is_acknowledged() -> None:
     world = linked("abc")
     world.put("a", "page", "old")
     world.run(20)
@@ -632,11 +632,10 @@ def test_a_write_that_loses_to_an_awaited_value_is_acknowledged_when_that_is_her
     for source, target in ("ab", "cb", "bc"):
         world.pump(source, target)
         world.deliver(source, target)
-    assert visible(world, "b") == "old"
-    assert not world["c"].acks.has(world["b"].origin, lost, visible=True, asked=True)
+    assert visible(world, "b") is None
+    assert world["c"].acks.has(world["b"].origin, lost, visible=True, asked=True)
     world.run(100)
     assert visible(world, "b") == LARGE
-    assert world["c"].acks.has(world["b"].origin, lost, visible=True, asked=True)
 
 
 @pytest.mark.parametrize("frames_ahead", [1, 2, 3, 4])
@@ -659,4 +658,8 @@ def test_a_value_that_was_never_sent_is_not_acknowledged_with_an_earlier_one(fra
             break
     else:
         pytest.fail("no ack has come")
+    for _ in range(200):
+        assert visible(world, "b") in (None, LARGE)
+        carry("a", "b")
+        carry("b", "a")
     assert visible(world, "b") == LARGE

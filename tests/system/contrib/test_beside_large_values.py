@@ -8,6 +8,7 @@ from contextlib import contextmanager
 
 import pytest
 
+from crdtcache import NoAnswer
 from crdtcache.contrib.middleware import CrdtCacheWSGI
 from crdtcache.contrib.sessions import Sessions
 from crdtcache.testing import Simulation, sleep
@@ -92,11 +93,11 @@ def save(number):
 
 
 def saved_number(site):
-    return site.cache.get("draft")[0]
+    return site.cache.fetch("draft")[0]
 
 
 @pytest.mark.parametrize(("one_copy_per_host", "overwriter"), [("process", 0), ("process", 1), (False, 0)])
-def test_a_response_waits_for_a_value_that_the_next_request_overwrites_on_its_way(one_copy_per_host, overwriter):
+def test_a_response_ends_the_former_value_if_the_next_request_overwrites_its_own(one_copy_per_host, overwriter):
     with two_hosts(one_copy_per_host) as (sim, first, second):
         sim.call(Site.post, save(0), at=first, worker=0)
         sim.request(lambda site: (sleep(0.05), save(2)(site)), at=first, worker=overwriter)
@@ -105,7 +106,7 @@ def test_a_response_waits_for_a_value_that_the_next_request_overwrites_on_its_wa
 
 
 @pytest.mark.parametrize("further", [{}, {"saves": 1}], ids=["alone", "in a batch"])
-def test_a_response_waits_for_a_value_that_is_overwritten_before_it_is_sent(further):
+def test_a_response_ends_the_former_value_if_its_own_is_overwritten_before_it_is_sent(further):
     with two_hosts() as (sim, first, second):
         sim.call(Site.post, save(0), at=first, worker=0)
         sim.fault("stall", first, 0.1, process="replica")
@@ -164,3 +165,56 @@ def test_a_value_that_is_always_overwritten_on_its_way_starves_no_wait(one_copy_
         assert is_confirmed
         assert sim.call(lambda site: site.cache.get("draft", b"")[:1], at=second) not in (bytes([99]), bytes([0]))
         assert sim.call(lambda site: site.cache.wait_seen(version, 0.1), at=second)
+
+
+@ROLES
+@pytest.mark.parametrize("small", [lambda cache: cache.delete("export"), lambda cache: cache.set("export", "draft")])
+def test_a_small_write_that_a_large_one_overwrites_at_once_still_ends_the_former_value(one_copy_per_host, small):
+    def write_both(site):
+        small(site.cache)
+        version = site.cache.set("marker", 1)
+        export(site)
+        return site.cache.wait_replicated(version, to="region").ok
+
+    with two_hosts(one_copy_per_host) as (sim, first, second):
+        sim.call(Site.post, lambda site: site.cache.set("export", "former"), at=first, worker=0)
+        assert sim.call(lambda site: site.cache.get("export"), at=second, worker=0) == "former"
+        assert sim.call(write_both, at=first, worker=0)
+        assert sim.call(lambda site: site.cache.get("export") != "former", at=second, worker=0)
+
+
+def replace_by_a_tagged_export(sim, host):
+    sim.call(Site.post, lambda site: site.cache.set("export", "former", ttl=900, tags=["exports"]), at=host)
+    sim.request(lambda site: site.cache.set("export", EXPORT, ttl=900, tags=["exports"]), at=host)
+
+
+@ROLES
+@pytest.mark.parametrize("after_s", [0.2, 1.3])
+@pytest.mark.parametrize(
+    ("change", "length", "ttl"),
+    [
+        pytest.param(lambda cache: cache.set("export", "new", 300, if_present=True), 3, 300, id="if_present"),
+        pytest.param(lambda cache: cache.set("export", "new", keep_ttl=True), 3, 900, id="keep_ttl"),
+        pytest.param(lambda cache: cache.touch("export", 60), len(EXPORT), 60, id="touch"),
+    ],
+)
+def test_a_change_of_a_key_whose_value_is_arriving_is_applied(one_copy_per_host, after_s, change, length, ttl):
+    with two_hosts(one_copy_per_host, rate=1_500_000) as (sim, first, second):
+        replace_by_a_tagged_export(sim, first)
+        sleep(after_s)
+        assert sim.call(lambda site: change(site.cache), at=second)
+        sleep(6)
+        assert sim.call(lambda site: len(site.cache.get("export")), at=first) == length
+        assert ttl - 15 < sim.call(lambda site: site.cache.ttl("export"), at=first) < ttl
+
+
+def test_a_change_raises_if_the_value_of_its_key_does_not_arrive_in_time():
+    def change(site):
+        with pytest.raises(NoAnswer):
+            site.cache.set("export", "new", keep_ttl=True)
+
+    with two_hosts(rate=200_000) as (sim, first, second):
+        replace_by_a_tagged_export(sim, first)
+        sleep(1.3)
+        sim.call(change, at=second)
+        assert sim.call(lambda site: site.cache.ttl("export"), at=first) < 900
