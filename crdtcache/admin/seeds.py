@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from crdtcache.config.addresses import Address, parse, parse_peers
+from crdtcache.config.addresses import Address, parse_peers
 from crdtcache.config.settings import Settings
 from crdtcache.core.clock import Reading
+from crdtcache.core.members.families import is_pool
 from crdtcache.core.members.redial import AddressBook
 from crdtcache.core.replica import Replica
 from crdtcache.telemetry.hosts import Seed
@@ -23,19 +24,20 @@ def addresses_of(seed: Address, book: AddressBook) -> list[str]:
 def seeds_of(replica: Replica, settings: Settings, reading: Reading) -> list[Seed]:
     """One record for each host of `peers=`. The caller holds the lock.
 
-    A name with several addresses of one family stands for a pool of hosts, so each address gets a record without a
-    name. The address of a pod that has not started yet, or has just ended, gets none.
+    If a name stands for a pool of hosts, each address of one family gets a record without a name.
+    The address of a pod that has not started yet, or has just ended, gets none.
     """
     book = replica.links.directory.book
     found = []
     pooled = [address for address in book.addresses if address in book.pooled] if callable(settings.peers) else []
     for seed in given_seeds(settings):
         addresses = addresses_of(seed, book)
-        if len(addresses) > len({":" in parse(address, "peers").host for address in addresses}):
+        if is_pool(addresses):
             pooled += addresses
         else:
             found.append(_seed(str(seed), addresses, book))
-    lasting = [each for each in sorted({*pooled} & {*book.addresses}) if not book.comes_or_goes(each, reading.mono_ns)]
+    once = sorted({*pooled} & {*book.addresses} - book.second_ways())
+    lasting = [each for each in once if not book.comes_or_goes(each, reading.mono_ns)]
     return found + [_seed("", [address], book) for address in lasting]
 
 

@@ -25,6 +25,7 @@ from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 from math import inf
 from typing import TypeAlias
+from weakref import WeakValueDictionary
 
 import trio
 
@@ -35,9 +36,10 @@ from crdtcache.core.wire.messages import Hello
 from crdtcache.errors import ConfigError
 from crdtcache.network.connecting import tcp_sockets
 from crdtcache.network.connecting.admission import Admission, Admitted, Stranger
-from crdtcache.network.connecting.advertise import first_address, learn_own_address
+from crdtcache.network.connecting.advertise import OwnAddress, first_address
+from crdtcache.network.connecting.async_lookup import resolve
 from crdtcache.network.connecting.neighbours import await_neighbours, warn_if_apart, warn_of_other_user
-from crdtcache.network.connecting.seed_lookup import Seeds, SeedSource
+from crdtcache.network.connecting.seed_lookup import Answers, Seeds, SeedSource
 from crdtcache.network.connecting.tcp_sockets import CONNECTION_REFUSED, FULL, Listening, PortTaken
 from crdtcache.network.security.credentials import NONE, CredentialSource
 from crdtcache.network.security.hello import check_hello
@@ -51,7 +53,7 @@ from crdtcache.tuning import Tuning
 OnLink: TypeAlias = Callable[[Admitted, str | None], None]
 """Takes a link after its handshake, and the address that was called; None if the link was accepted."""
 
-_MOST_RESOLVERS = 4  # the most threads for name lookups, including those stuck on a dead name server
+_MOST_RESOLVERS = 2  # the most threads that look up one advertised name, including those stuck on a dead name server
 _INHERIT_S = 1.0  # the interval between checks whether a taken port has become free
 
 _log = logging.getLogger("crdtcache")
@@ -105,6 +107,7 @@ class Listener:
         self._listening: Listening | None = None
         self._nursery: trio.Nursery | None = None
         self._unasked = False
+        self._in_book: list[str] | None = None  # the seeds that the replica was last told of
         self._links = 0
         self._fewer = trio.Event()
 
@@ -123,13 +126,15 @@ class Listener:
         )
 
     async def _connect(self, address: str) -> trio.abc.Stream | str:
-        return await tcp_sockets.call(address, self._admission.dial_s(address), self._limiter)
+        limiter = self._limiters.setdefault(address, trio.CapacityLimiter(_MOST_RESOLVERS))
+        return await tcp_sockets.call(address, self._admission.dial_s(address), limiter)
 
     async def open(self) -> None:
         """Open the listening sockets, and set the advertised address. Raises `ConfigError`, with nothing left open."""
         former = self._listening
         self._listening = None
-        self._limiter = trio.CapacityLimiter(_MOST_RESOLVERS)
+        self._limiters: WeakValueDictionary[str, trio.CapacityLimiter] = WeakValueDictionary()
+        self._own_address = OwnAddress(self._replica, self._lock)
         self.address = ""
         advertise = self._given
         if self._credentials is not None:
@@ -419,7 +424,10 @@ class Listener:
         if admitted == CONNECTION_REFUSED:
             self._open_own_seed(address)
         if isinstance(admitted, str):
-            self._note_alone(address, admitted)
+            with self._lock:
+                is_spare = address in self._replica.links.directory.book.spares()
+            if not is_spare:
+                self._note_alone(address, admitted)
             return
         with self._lock:
             others = self._other_seeds() - {address}
@@ -454,49 +462,57 @@ class Listener:
 
     def _learn_own_address(self, stream: trio.abc.Stream) -> None:
         if not self._given and self._listening is not None and self._listening.address.wildcard:
-            learn_own_address(self._replica, self._lock, stream, self._as_advertised(self._listening).address.port)
+            self._own_address.learn(stream, self._as_advertised(self._listening).address)
 
     def _note_lookup(self, began_ns: int, *, complete: bool) -> None:
         if self._seeds.changing:
             with self._lock:
                 self._replica.links.directory.book.note_lookup(began_ns, complete=complete)
 
-    async def _resolve_seeds(self) -> tuple[list[str], dict[str, str]]:
-        """The addresses of the seeds, and the reason for each name without any, unless it was declared gone."""
-        addresses, reasons = await self._seeds.resolve(self._limiter)
+    async def _use_early_answers(self) -> None:
+        if (answers := self._seeds.answers()).addresses:
+            await self._use(answers)
+
+    async def _use(self, answers: Answers) -> dict[str, str]:
+        """Tell the replica of the seeds. Returns the reason for each name without addresses, unless it is gone."""
+        book = self._replica.links.directory.book
         with self._lock:
-            book = self._replica.links.directory.book
-            book.note_names(self._seeds.names, list(reasons))
-            failures = {name: reasons[name] for name in book.awaited_names()}
-            is_empty_answer = not (addresses or reasons)
+            book.note_names(self._seeds.names, list(answers.failures))
+            failures = {name: answers.failures[name] for name in book.awaited_names()}
+            is_empty_answer = not (answers.addresses or answers.failures)
             self._replica.joining.set_blocker("names", holds=bool(failures) or is_empty_answer)
-        self.conditions.end_others("seed ", reasons, "has addresses now")
+        addresses = answers.addresses + self._near
+        if addresses != self._in_book:
+            # Under pytest-xdist, skip seeds at which another cluster answers. Parallel test processes have the same
+            # port in their settings, and must stay apart.
+            seeds = [each for each in addresses if not WORKER or await self._is_ours(each) is not False]
+            self._in_book = addresses
+            with self._lock:
+                book.pooled = self._seeds.pooled
+                self._replica.links.learn_seeds(seeds, self._clock.reading())
+            self._admission.review()
+            self._on_change()
+        self.found = [] if failures else addresses
+        return failures
+
+    async def _resolve_seeds(self) -> bool:
+        """Look up the seeds, and use and report the answers. Returns whether each awaited seed has addresses."""
+        answers = await resolve(self._seeds, self._use_early_answers)
+        failures = await self._use(answers)
+        self.conditions.end_others("seed ", answers.failures, "has addresses now")
         self.conditions.end_others("seed ", failures, "was declared gone")
         for seed, why in failures.items():
             self.conditions.begin(f"seed {seed}", f"no address for {seed}: {why}; asking again")
-        return addresses, failures
+        return not failures
 
     @trio.lowlevel.enable_ki_protection
     async def _find_seeds(self) -> None:
         wait_ms = float(self._tuning.redial_ms)
-        known: list[str] | None = None
+        self._in_book = None
         self._note_lookup(self._clock.reading().mono_ns, complete=False)
         while True:
             began_ns = self._clock.reading().mono_ns
-            addresses, failures = await self._resolve_seeds()
-            addresses += self._near
-            if addresses != known:
-                known = addresses
-                # Under pytest-xdist, skip seeds at which another cluster answers. Parallel test processes have the same
-                # port in their settings, and must stay apart.
-                seeds = [each for each in addresses if not WORKER or await self._is_ours(each) is not False]
-                with self._lock:
-                    self._replica.links.directory.book.pooled = self._seeds.pooled
-                    self._replica.links.learn_seeds(seeds, self._clock.reading())
-                self._admission.review()
-                self._on_change()
-            self.found = [] if failures else addresses
-            self._note_lookup(began_ns, complete=not failures)
+            self._note_lookup(began_ns, complete=await self._resolve_seeds())
             if not self._seeds.changing:
                 return
             # Double the pause between lookups. A lost link resets it to the minimum, so several lookups follow soon.

@@ -1,33 +1,46 @@
-"""Resolves the seeds of a replica: DNS names, and a callable as `peers=`.
+"""Resolves the seeds of a node: DNS names, and a callable as `peers=`. It needs no trio, which followers lack.
 
 A seed is an address in text (`addresses`). A name stands for all its A and AAAA records. A node is identified by the
 origin in its handshake, never by its address. So all nodes can have the same list of seeds, with their own address in
 it.
 
-Decision: names are resolved in a worker thread. It is abandoned when its task is cancelled or times out, so a dead name
-server delays neither start nor end. Its answer still counts when it comes, since a resolver whose first server is down
-is late every time. A list without names needs no thread. Refused: to resolve only at the start, because pods
-behind a name come and go.
+Decision: each name is resolved in a thread of its own, so a dead name server delays neither other names nor the start
+or end of the node. A late answer still counts, since a resolver whose first server is down is late every time. A list
+without names needs no thread. Refused: to resolve only at the start, because pods behind a name come and go.
 """
 
 from __future__ import annotations
 
 import encodings.idna  # noqa: F401 - `getaddrinfo` asks for it; a fork in the middle of its import would never have it
+import os
 import socket
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import TypeAlias, TypeVar
-
-import trio
+from typing import NamedTuple, TypeAlias
 
 from crdtcache.config.addresses import Address, parse, parse_peers
+from crdtcache.core.members.families import is_pool
+from crdtcache.process.platforms import now
 from crdtcache.timeouts import TIMEOUTS
 
 SeedSource: TypeAlias = "str | Iterable[str] | Callable[[], Iterable[str]] | None"
+_Start: TypeAlias = "Callable[[Callable[[], None]], object]"
+
+PATIENCE_S = 0.1
+"""After so long without a further answer, those that have come are used."""
 
 _MOST_ADDRESSES = 10_000
 _FUNCTION = "peers()"
-_T = TypeVar("_T")
+# A lookup that hangs is repeated beside it after so many seconds, in at most so many threads for one name.
+_HANGS_S = 30.0
+_MOST_THREADS = 4
+
+
+class Answers(NamedTuple):
+    """All addresses of all seeds as "ip:port", and the reason for each seed whose last lookup has given none."""
+
+    addresses: list[str]
+    failures: dict[str, str]
 
 
 class Seeds:
@@ -46,9 +59,11 @@ class Seeds:
         # The worker threads store their results in these two and in `given`, so that late ones serve the next round.
         self._addresses: dict[str, list[str]] = {}
         self._errors: dict[str, str] = {}  # how the last lookup of each name has ended; "" with an answer
-        #: The addresses of the last `resolve` that come and go: those of a callable, or of a name that has had several.
+        #: The addresses of the last `answers` that come and go: those of a callable, or of a name that has had several.
         self.pooled: set[str] = set()
         self._pools: set[str] = set()  # those names
+        # When each running lookup began, by process and name. A fork has none of its parent's threads.
+        self._running: dict[tuple[int, str], list[float]] = {}
 
     def __bool__(self) -> bool:
         return self._ask is not None or bool(self.given)
@@ -73,41 +88,51 @@ class Seeds:
         names = [str(seed) for seed in self.given if not seed.loopback]
         return parse(address, "peers").loopback and any(address in self._addresses.get(name, ()) for name in names)
 
-    async def resolve(self, limiter: trio.CapacityLimiter) -> tuple[list[str], dict[str, str]]:
-        """All addresses of all seeds as "ip:port", and the reason for each seed without an answer.
-
-        A seed without an answer this time keeps its last one. `limiter` limits the threads, including those that wait
-        for a dead name server. No error of the network or of the callable is raised.
-        """
-        asked = []
-        if self._ask is not None:
-            asked.append(_FUNCTION)
-            await self._attempt(_FUNCTION, partial(self._call, self._ask), limiter)
+    def answers(self) -> Answers:
+        """What the lookups have found so far. A seed without an answer this time keeps its last addresses."""
         seeds = self.given
-        names = [seed for seed in seeds if seed.ip is None]
-        async with trio.open_nursery() as nursery:
-            for seed in names:
-                asked.append(str(seed))
-                nursery.start_soon(self._attempt, str(seed), partial(self._look_up, seed), limiter)
-        for former in self._errors.copy().keys() - asked:
+        asked = self.questions()
+        for former in self._errors.copy().keys() - asked.keys():
             del self._errors[former]
             self._addresses.pop(former, None)
+        self._running = {key: began for key, began in self._running.copy().items() if began}
         silence = f"no answer within {TIMEOUTS.resolve_s:g} s"
         failures = {name: why for name in asked if (why := self._errors.get(name, silence))}
         found = [self._addresses.get(str(seed), []) if seed.ip is None else [str(seed)] for seed in seeds]
         self._note_pools(dict(zip(map(str, seeds), found, strict=True)))
-        return list(dict.fromkeys(address for some in found for address in some))[:_MOST_ADDRESSES], failures
+        return Answers(list(dict.fromkeys(address for some in found for address in some))[:_MOST_ADDRESSES], failures)
+
+    def questions(self) -> dict[str, Callable[[], None]]:
+        """The blocking call for each thing that must be looked up: the callable, and each name."""
+        function = {} if self._ask is None else {_FUNCTION: partial(self._call, self._ask)}
+        return {**function, **{str(seed): partial(self._look_up, seed) for seed in self.given if seed.ip is None}}
+
+    def begin(self, name: str, question: Callable[[], None], start: _Start, on_end: Callable[[], None]) -> bool:
+        """Ask one of the `questions` in a thread. False if an earlier one still asks it, or there is no thread."""
+        running = self._running.setdefault((os.getpid(), name), [])
+        began_s = now()
+        if len(running) >= _MOST_THREADS or any(began_s - each < _HANGS_S for each in running.copy()):
+            return False
+
+        def ask() -> None:
+            try:
+                question()
+            finally:
+                running.remove(began_s)
+                on_end()
+
+        running.append(began_s)
+        try:
+            start(ask)
+        except RuntimeError as error:  # the interpreter is ending, or the system gives no more threads
+            running.remove(began_s)
+            self._errors[name] = str(error)
+            return False
+        return True
 
     def _note_pools(self, found: dict[str, list[str]]) -> None:
-        self._pools = {name for name, some in found.items() if self._ask or len(some) > 1 or name in self._pools}
+        self._pools = {name for name, some in found.items() if self._ask or is_pool(some) or name in self._pools}
         self.pooled = {address for name in self._pools for address in found[name]}
-
-    async def _attempt(self, name: str, work: Callable[[], None], limiter: trio.CapacityLimiter) -> None:
-        with trio.move_on_after(TIMEOUTS.resolve_s):
-            try:
-                await in_thread(work, limiter)
-            except RuntimeError as error:  # the interpreter is ending, and starts no more threads
-                self._errors[name] = str(error)
 
     def _call(self, ask: Callable[[], Iterable[str]]) -> None:
         try:
@@ -126,9 +151,34 @@ class Seeds:
             self._errors[str(seed)] = ""
 
 
-async def in_thread(work: Callable[[], _T], limiter: trio.CapacityLimiter) -> _T:
-    """The result of `work`, from a thread that is abandoned if the task is cancelled."""
-    return await trio.to_thread.run_sync(work, abandon_on_cancel=True, limiter=limiter)
+class Lookup:
+    """One round in which each of the `seeds` is looked up. The caller limits its time, and reads `Seeds.answers`.
+
+    `start` runs a function in another thread, which calls `on_answer` at its end.
+    """
+
+    def __init__(self, seeds: Seeds, start: _Start, on_answer: Callable[[], None]) -> None:
+        self._seeds = seeds
+        self._start = start
+        self._on_answer = on_answer
+        self._asked: set[str] = set()
+        self._ended: set[str] = set()
+
+    def advance(self) -> bool:
+        """Ask for the names that are new, as after the answer of a callable. Returns whether the round is over."""
+        ended = self._ended.copy()  # before the names are read, since the callable changes them just before it ends
+        questions = self._seeds.questions()
+        for name, question in questions.items():
+            if name not in self._asked:
+                self._asked.add(name)
+                if not self._seeds.begin(name, question, self._start, partial(self._end, name)):
+                    self._ended.add(name)
+                    ended.add(name)
+        return questions.keys() <= ended
+
+    def _end(self, name: str) -> None:
+        self._ended.add(name)
+        self._on_answer()
 
 
 def hosts_of(name: str) -> list[str]:

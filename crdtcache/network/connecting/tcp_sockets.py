@@ -15,8 +15,9 @@ import trio
 
 from crdtcache.config.addresses import ANY, DEFAULT_PORT, Address, parse
 from crdtcache.errors import ConfigError
+from crdtcache.network.connecting.async_lookup import hosts_of
 from crdtcache.network.connecting.mtu import limit_segments
-from crdtcache.network.connecting.seed_lookup import hosts_of, in_thread, reason_of
+from crdtcache.network.connecting.seed_lookup import reason_of
 from crdtcache.process.fork_hooks import close_in_children
 from crdtcache.process.platforms import bind_alone
 from crdtcache.timeouts import TIMEOUTS
@@ -38,18 +39,20 @@ async def call(address: str, timeout_s: float, limiter: trio.CapacityLimiter) ->
     with trio.move_on_after(timeout_s):
         try:
             to = parse(address, "address")
-            hosts = [to.host] if to.ip else await in_thread(lambda: hosts_of(to.host), limiter)
-            why = "no address"
+            hosts = [to.host] if to.ip else await hosts_of(to.host, limiter)
+            reasons = []
             for host in hosts:
                 with trio.move_on_after(timeout_s / len(hosts)):
                     try:
                         return await _connected(host, to.port)
                     except OSError as error:
-                        why = CONNECTION_REFUSED if isinstance(error, ConnectionRefusedError) else reason_of(error)
+                        is_refused = isinstance(error, ConnectionRefusedError)
+                        reasons.append(CONNECTION_REFUSED if is_refused else reason_of(error))
         except (OSError, UnicodeError, ConfigError, RuntimeError) as error:
             return reason_of(error)  # RuntimeError: the interpreter is ending, and starts no more threads
-        else:
-            return why
+        # A refusal in one family says nothing of a silent address in the other, at which the node may listen.
+        if len(reasons) == len(hosts):
+            return CONNECTION_REFUSED if CONNECTION_REFUSED in reasons else next(iter(reasons), "no address")
     return f"no answer within {timeout_s:g} s"
 
 
@@ -195,13 +198,21 @@ def inherit(hosts: Sequence[str], taken: Address) -> Sequence[trio.abc.Listener[
 async def _own_addresses(wanted: Address, what: str) -> list[str]:
     with trio.move_on_after(TIMEOUTS.resolve_s):
         try:
-            return await in_thread(lambda: hosts_of(wanted.host), trio.CapacityLimiter(1))
+            return await hosts_of(wanted.host, trio.CapacityLimiter(1))
         except (OSError, UnicodeError) as error:
             raise ConfigError(f"{what}: {wanted.host!r} cannot be resolved: {reason_of(error)}") from None
     raise ConfigError(f"{what}: {wanted.host!r} was not resolved within {TIMEOUTS.resolve_s:g} s")
 
 
 def _bind_all(hosts: Sequence[str], port: int, taken: Address | None) -> Listening:
+    opened = listen_at(hosts, port)
+    bound = opened[0].getsockname()
+    listeners = [trio.SocketListener(trio.socket.from_stdlib_socket(sock)) for sock in opened]
+    return Listening(listeners, Address(bound[0], bound[1]), taken, hosts)
+
+
+def listen_at(hosts: Sequence[str], port: int) -> list[socket.socket]:
+    """Listen at `port` on those of the IP addresses that this machine has. Raises OSError, with nothing left open."""
     opened: list[socket.socket] = []
     failure: OSError | None = None
     try:
@@ -221,9 +232,7 @@ def _bind_all(hosts: Sequence[str], port: int, taken: Address | None) -> Listeni
         for sock in opened:
             sock.close()
         raise
-    bound = opened[0].getsockname()
-    listeners = [trio.SocketListener(trio.socket.from_stdlib_socket(sock)) for sock in opened]
-    return Listening(listeners, Address(bound[0], bound[1]), taken, hosts)
+    return opened
 
 
 def _bind_any(port: int) -> socket.socket:
@@ -258,6 +267,8 @@ def _why_not(wanted: Address, error: OSError) -> str:
         return f"this process may not use port {wanted.port}; those below 1024 need a privilege"
     if error.errno == errno.EAFNOSUPPORT or (error.errno == errno.EADDRNOTAVAIL and wanted.host == "::1"):
         return "IPv6 is off on this machine; listen on 0.0.0.0 or 127.0.0.1"
+    if wanted.ip is not None and wanted.ip.version == 6 and wanted.ip.is_link_local:
+        return f"{wanted.host} is link-local, so other hosts could not call it; give another address, or '*'"
     if error.errno == errno.EADDRNOTAVAIL:
         return f"no interface of this machine has the address {wanted.host}"
     return f"{wanted} cannot be bound: {reason_of(error)}"

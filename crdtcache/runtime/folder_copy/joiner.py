@@ -21,6 +21,7 @@ from crdtcache.core.replica import Replica
 from crdtcache.core.wire.messages import Hello
 from crdtcache.network.connecting import tcp_sockets
 from crdtcache.network.connecting.admission import knock
+from crdtcache.network.connecting.async_lookup import resolve
 from crdtcache.network.connecting.seed_lookup import Seeds
 from crdtcache.network.framing import LinkLost
 from crdtcache.network.link import FrameStream
@@ -35,7 +36,6 @@ from crdtcache.telemetry.progress import StartProgress
 from crdtcache.tuning import LARGEST_FRAME
 
 _MOST_CALLED: Final = 16
-_MOST_RESOLVERS: Final = 4
 _POLL_S: Final = 0.05
 _POLLS_PER_BEAT: Final = 20
 
@@ -139,12 +139,11 @@ class Joiner:
         """Ask the seeds in the order in which they answer. Sets `_giver`, and returns the size of its copy."""
         source = credentials_of(self._settings)
         credentials = NONE if source is None else source()
-        limiter = trio.CapacityLimiter(_MOST_RESOLVERS)
-        addresses = await self._addresses(limiter)
+        addresses = await self._addresses()
         answers, neighbours = trio.open_memory_channel[_CalledSeed | None](_MOST_CALLED)
 
         async def call(address: str) -> None:
-            answers.send_nowait(await self._call(address, credentials, limiter))
+            answers.send_nowait(await self._call(address, credentials))
 
         size = 0
         async with trio.open_nursery() as nursery:
@@ -158,20 +157,21 @@ class Joiner:
                     break
         return size
 
-    async def _addresses(self, limiter: trio.CapacityLimiter) -> list[str]:
+    async def _addresses(self) -> list[str]:
         seeds = Seeds(self._settings.peers)
         addresses: list[str] = []
         if seeds.loopback or not self._settings.exposed:  # otherwise the start is about to raise
             with trio.move_on_after(self._settings.tuning.dial_timeout_ms / 1_000):
-                addresses, _ = await seeds.resolve(limiter)
+                await resolve(seeds)
+            addresses = seeds.answers().addresses
         return rng.sample(addresses, min(len(addresses), _MOST_CALLED))
 
-    async def _call(self, address: str, credentials: Credentials, limiter: trio.CapacityLimiter) -> _CalledSeed | None:
+    async def _call(self, address: str, credentials: Credentials) -> _CalledSeed | None:
         """The node at `address`, if its HELLO says that it may have a copy for this one."""
         tuning = self._settings.tuning
 
         async def connect(to: str) -> trio.abc.Stream | str:
-            return await tcp_sockets.call(to, tuning.dial_timeout_ms / 1_000, limiter)
+            return await tcp_sockets.call(to, tuning.dial_timeout_ms / 1_000, trio.CapacityLimiter(1))
 
         with trio.move_on_after(tuning.silent_ms / 1_000), suppress(NotAPeer, LinkLost, Refused):
             stream = await connect(address)

@@ -36,7 +36,7 @@ def isolation_of(replica: Replica, now_ns: int) -> list[Condition]:
     if not any(peer.connected for peer in peers):
         return []
     book = replica.links.directory.book
-    contacts = book.addresses
+    contacts = book.needed()
     own = {host_of(replica.profile.advertise), *(host_of(address) for address, at in contacts.items() if at.own)}
     alive = [peer for peer in peers if _is_heard(peer)]
     heard_hosts, heard_origins = {host_of(peer.address) for peer in alive}, {peer.origin for peer in alive}

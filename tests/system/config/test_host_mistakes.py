@@ -11,7 +11,7 @@ import pytest
 
 from crdtcache import Node
 from crdtcache.cli.commands import main
-from crdtcache.network.connecting import seed_lookup, tcp_sockets
+from crdtcache.network.connecting import seed_lookup
 from crdtcache.timeouts import TIMEOUTS
 from tests.ports import free_port
 from tests.waiting import eventually
@@ -48,8 +48,7 @@ def is_named(status, caplog):
 
 
 def resolve(monkeypatch, **addresses):
-    for module in (seed_lookup, tcp_sockets):
-        monkeypatch.setattr(module, "hosts_of", lambda name: [addresses[name]])
+    monkeypatch.setattr(seed_lookup, "hosts_of", lambda name: [addresses[name]])
 
 
 def kinds(node):

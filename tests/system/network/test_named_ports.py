@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from crdtcache import Node
-from crdtcache.network.connecting import seed_lookup, tcp_sockets
+from crdtcache.network.connecting import async_lookup, seed_lookup, tcp_sockets
 from tests.ports import free_port
 
 
@@ -32,11 +32,11 @@ def test_a_seed_whose_name_resolves_to_loopback_is_this_machine(monkeypatch, nam
     hosts = {"web1": "127.0.1.1", "web2": "192.0.2.2", "localhost": "127.0.0.1"}
     monkeypatch.setattr(seed_lookup, "hosts_of", lambda name: [hosts[name]])
     seeds = seed_lookup.Seeds([f"{each}:7000" for each in hosts])
-    trio.run(seeds.resolve, trio.CapacityLimiter(1))
+    trio.run(async_lookup.resolve, seeds)
     assert seeds.is_own_name(f"{hosts[name]}:7000") == is_own
 
 
 def test_listening_at_such_a_name_is_warned_of(monkeypatch, caplog):
-    monkeypatch.setattr(tcp_sockets, "hosts_of", lambda _: ["127.0.0.1"])
+    monkeypatch.setattr(seed_lookup, "hosts_of", lambda _: ["127.0.0.1"])
     with Node(listen="web1:0"):
         assert "no other host can call it" in caplog.text

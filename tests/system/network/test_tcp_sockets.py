@@ -10,12 +10,15 @@ import time
 import pytest
 import trio
 
+from crdtcache import Node
 from crdtcache.config.addresses import Address, parse
 from crdtcache.errors import ConfigError
 from crdtcache.network.connecting import tcp_sockets
+from crdtcache.network.connecting.async_lookup import resolve
 from crdtcache.network.connecting.seed_lookup import Seeds
 from crdtcache.network.connecting.tcp_sockets import bind, call, callable_host
 from crdtcache.timeouts import TIMEOUTS
+from crdtcache.tuning import Tuning
 from tests.ports import free_port
 from tests.waiting import aeventually
 
@@ -163,7 +166,7 @@ def test_what_others_may_call_is_never_a_wildcard_nor_link_local(own, host):
 
 async def test_a_name_stands_for_all_its_records(names):
     names["cache"] = ["10.0.0.1", "10.0.0.2", "2001:db8::1", "10.0.0.1"]
-    found, failures = await Seeds("cache:99,10.0.0.9").resolve(limiter())
+    found, failures = await resolve(Seeds("cache:99,10.0.0.9"))
     assert sorted(found) == ["10.0.0.1:99", "10.0.0.2:99", "10.0.0.9:2738", "[2001:db8::1]:99"]
     assert failures == {}
 
@@ -171,30 +174,30 @@ async def test_a_name_stands_for_all_its_records(names):
 async def test_literal_addresses_ask_no_name_server(names):
     names["10.0.0.1"] = AssertionError("asked")
     seeds = Seeds("10.0.0.1")
-    assert await seeds.resolve(limiter()) == (["10.0.0.1:2738"], {})
+    assert await resolve(seeds) == (["10.0.0.1:2738"], {})
     assert not seeds.changing
 
 
 async def test_an_unresolvable_seed_is_a_failure_with_a_reason_and_the_others_count():
-    found, failures = await Seeds("no-such-host.invalid,10.0.0.1").resolve(limiter())
+    found, failures = await resolve(Seeds("no-such-host.invalid,10.0.0.1"))
     assert found == ["10.0.0.1:2738"]
     assert list(failures) == ["no-such-host.invalid:2738"]
     assert failures["no-such-host.invalid:2738"]
 
 
 async def test_a_name_that_cannot_be_encoded_is_a_failure_not_a_crash():
-    _, failures = await Seeds("a..b").resolve(limiter())
+    _, failures = await resolve(Seeds("a..b"))
     assert list(failures) == ["a..b:2738"]
 
 
 async def test_a_seed_without_an_answer_this_time_keeps_its_last_one(names):
     names["cache"] = ["10.0.0.1"]
     seeds = Seeds("cache")
-    await seeds.resolve(limiter())
+    await resolve(seeds)
     names["cache"] = socket.gaierror(-3, "try again")
-    assert await seeds.resolve(limiter()) == (["10.0.0.1:2738"], {"cache:2738": "try again"})
+    assert await resolve(seeds) == (["10.0.0.1:2738"], {"cache:2738": "try again"})
     names["cache"] = ["10.0.0.2"]
-    assert await seeds.resolve(limiter()) == (["10.0.0.2:2738"], {})
+    assert await resolve(seeds) == (["10.0.0.2:2738"], {})
 
 
 async def test_a_callable_is_asked_anew_in_a_thread_of_its_own():
@@ -207,8 +210,8 @@ async def test_a_callable_is_asked_anew_in_a_thread_of_its_own():
 
     seeds = Seeds(ask)
     assert seeds.changing
-    assert (await seeds.resolve(limiter()))[0] == ["10.0.0.1:2738"]
-    assert (await seeds.resolve(limiter()))[0] == ["10.0.0.2:5"]
+    assert (await resolve(seeds))[0] == ["10.0.0.1:2738"]
+    assert (await resolve(seeds))[0] == ["10.0.0.2:5"]
     assert threading.get_ident() not in threads
 
 
@@ -224,12 +227,12 @@ async def test_a_callable_is_asked_anew_in_a_thread_of_its_own():
 async def test_what_goes_wrong_in_a_callable_is_a_failure_and_the_last_answer_stays(ask, why):
     seeds = Seeds(ask)
     seeds.given = [Address("10.0.0.1", 2738)]
-    found, failures = await seeds.resolve(limiter())
+    found, failures = await resolve(seeds)
     assert found == ["10.0.0.1:2738"]
     assert why in failures["peers()"]
 
 
-async def test_a_dead_name_server_is_waited_for_only_so_long_and_holds_few_threads(names, monkeypatch):
+async def test_a_dead_name_server_is_waited_for_only_so_long_and_holds_one_thread_for_each_name(names, monkeypatch):
     monkeypatch.setattr(TIMEOUTS, "resolve_s", 0.2)
     release = threading.Event()
     asked = []
@@ -242,13 +245,54 @@ async def test_a_dead_name_server_is_waited_for_only_so_long_and_holds_few_threa
     for number in range(20):
         names[f"host{number}"] = hang
     began = time.monotonic()
-    found, failures = await Seeds([f"host{n}" for n in range(20)]).resolve(limiter())
+    seeds = Seeds([f"host{n}" for n in range(20)])
+    await resolve(seeds)
+    found, failures = await resolve(seeds)
     assert found == []
     assert len(failures) == 20
     assert "no answer within 0.2 s" in failures["host0:2738"]
     assert time.monotonic() - began < 30
-    assert len(asked) <= 4
+    await aeventually(lambda: len(asked) == 20)
+    assert sum(map(len, seeds._running.values())) == 20
     release.set()
+
+
+@pytest.mark.parametrize("follow", [False, True])
+def test_silent_names_do_not_delay_a_name_that_resolves(names, monkeypatch, follow):
+    monkeypatch.setattr(TIMEOUTS, "resolve_s", 600)
+    release = threading.Event()
+    silent = [f"far{number}" for number in range(16)]
+    names.update(dict.fromkeys(silent, lambda: release.wait(600) and []), near=["127.0.0.1"])
+    settings = {"secret": "Wd7nK2pXq9Lr4Tn8Vb3Yc6Hs", "control": False}
+    try:
+        with Node(listen="127.0.0.1:0", **settings) as neighbour:
+            neighbour["session"] = "Ada"
+            peers = [*silent[:8], neighbour.status()["address"].replace("127.0.0.1", "near"), *silent[8:]]
+            with Node(peers, listen=None, follow=follow, **settings) as node:
+                assert node.wait_ready(60)
+                assert node["session"] == "Ada"
+    finally:
+        release.set()
+
+
+def test_a_node_at_localhost_gets_ready_and_serves_clients_where_ipv6_is_off(names, ipv6_off):
+    names["localhost"] = ["::1", "127.0.0.1"]
+    own, clients = f"localhost:{free_port()}", free_port()
+    tuning = Tuning(join_ms=600_000)
+    with Node([own], listen=own, resp=f"localhost:{clients}", control=False, tuning=tuning) as node:
+        assert node.wait_ready(60)
+        socket.create_connection(("127.0.0.1", clients), 60).close()
+
+
+@needs_ipv6
+def test_a_node_that_listens_only_in_ipv4_advertises_no_ipv6_address():
+    settings = {"secret": "Wd7nK2pXq9Lr4Tn8Vb3Yc6Hs", "control": False}
+    with (
+        Node(listen="[::1]:0", **settings) as seed,
+        Node([seed.status()["address"]], listen="0.0.0.0:0", **settings) as node,
+    ):
+        assert node.wait_ready(60)
+        assert not any("::1" in peer["address"] for peer in seed.status()["peers"])
 
 
 @pytest.mark.parametrize("is_function", [False, True])
@@ -257,12 +301,11 @@ async def test_answers_that_are_always_late_still_count(names, monkeypatch, is_f
     answers = threading.Semaphore(0)
     names["slow"] = lambda: answers.acquire(timeout=60) and ["10.0.0.1"]
     seeds = Seeds(names["slow"] if is_function else "slow")
-    threads = limiter()
     results = []
     for _ in range(2):
-        results.append(await seeds.resolve(threads))
+        results.append(await resolve(seeds))
         answers.release()
-        await aeventually(lambda: not threads.borrowed_tokens)
+        await aeventually(lambda: not any(seeds._running.values()))
     assert results[0][0] == []
     assert results[1] == (["10.0.0.1:2738"], {})
 
@@ -273,7 +316,7 @@ async def test_resolving_is_cancelled_at_once(names, monkeypatch):
     names["slow"] = lambda: release.wait(60) and ["10.0.0.1"]
     began = time.monotonic()
     with trio.move_on_after(0.05):
-        await Seeds("slow").resolve(limiter())
+        await resolve(Seeds("slow"))
     assert time.monotonic() - began < 30
     release.set()
 

@@ -12,7 +12,7 @@ import trio.lowlevel
 
 from crdtcache.core.events import Dial, PeerDown, PeerUp
 from crdtcache.errors import ConfigError
-from crdtcache.network.connecting import admission, seed_lookup, tcp_sockets
+from crdtcache.network.connecting import admission, async_lookup, tcp_sockets
 from crdtcache.network.framing import joined
 from crdtcache.network.security.hello import pack
 from crdtcache.tuning import Tuning
@@ -583,10 +583,9 @@ def test_waking_a_driver_that_does_not_run_does_nothing():
 @pytest.mark.thorough
 @pytest.mark.parametrize("cached_s", [18, 29, 30])
 async def test_a_node_founds_no_cluster_on_a_cached_answer_of_the_name_server(in_memory, monkeypatch, cached_s):
-    async def at_once(work, _limiter):
-        return work()
-
-    monkeypatch.setattr(seed_lookup, "in_thread", at_once)  # the mock clock would not wait for a thread
+    monkeypatch.setattr(
+        async_lookup, "_start_thread", lambda work: work()
+    )  # the mock clock would not wait for a thread
     old = Party("old", tuning=Tuning())
     async with running(old.driver):
         old.set("session", "ada")
