@@ -2,6 +2,5 @@
 
 aliases         starts the nodes of a site's cache aliases together, and keeps their keys apart
 clear_outside   clears a cache except some namespaces, such as that of the sessions
-log_outs        makes a log-out win over a request that saves the same session
 middleware      the readiness probe, and the wait by which users read their own writes
 """

@@ -169,7 +169,7 @@ class FirstUse:
         if value is MISSING and self._lookups.is_missing(key, strict=wait_policy.strict):
             return default
         if value is MISSING or value is UNTRUSTED:
-            value = self._wait_for(key, self._in_this_thread(wait_policy), missed=value is MISSING)
+            value = self._wait_for(key, self.in_this_thread(wait_policy), missed=value is MISSING)
         return note_read(key, value, default)
 
     def fetch_all(self, keys: Sequence[str], wait_policy: WaitPolicy) -> list[Any] | None:
@@ -182,7 +182,7 @@ class FirstUse:
         if evicted := [at for at, value in enumerate(values) if value is MISSING and not is_missing(keys[at])]:
             with self.request([keys[at] for at in evicted], wait_policy):
                 for at in evicted:
-                    values[at] = self._wait_for(keys[at], self._in_this_thread(wait_policy), missed=True)
+                    values[at] = self._wait_for(keys[at], self.in_this_thread(wait_policy), missed=True)
         note_reads([key for key, value in zip(keys, values, strict=True) if value is not MISSING])
         return values
 
@@ -206,7 +206,7 @@ class FirstUse:
         Calls that depend on the entries need that.
         """
         node = self.node()
-        block(self._lookups.reach(keys, self._in_this_thread(wait_policy)))
+        block(self._lookups.reach(keys, self.in_this_thread(wait_policy)))
         return node
 
     async def areach(self, keys: Iterable[str], wait_policy: WaitPolicy) -> Node[str, Any]:
@@ -215,7 +215,7 @@ class FirstUse:
         await await_(self._lookups.reach(keys, wait_policy))
         return self._node
 
-    def _in_this_thread(self, wait_policy: WaitPolicy) -> WaitPolicy:
+    def in_this_thread(self, wait_policy: WaitPolicy) -> WaitPolicy:
         """Reduce `wait_policy` to the waits that this thread can afford.
 
         In an event loop, a plain call waits out an outage, as a sync Redis client does. It waits for an evicted value

@@ -203,8 +203,8 @@ class Bridge(BaseCache):
     def _follow_log_outs(self, keys: list[str], version: int | None) -> None:
         """After a log-out, delete from Redis once more those sessions among `keys` that are gone in crdtcache.
 
-        A concurrent request may have saved the session again, and only crdtcache undoes that (`django_log_outs`). If
-        the site went back to reading Redis, the user would be logged in again.
+        A concurrent request may have saved the session again, and only crdtcache ignores that. If the site went back
+        to reading Redis, the user would be logged in again.
         """
         both, ours = self._both, self._both.ours
         for key in () if both.reads_redis or both.evidence.is_redis_silent else filter(is_session, keys):

@@ -1,0 +1,135 @@
+"""Stores and ends sessions so that no save undoes a log-out. `Sessions` and all adapters write through it.
+
+A session has a tag that is named like its key, and a log-out deletes both. Another process may save the session before
+it has heard of that. Its value then has the former version of the tag, so it is a miss too.
+
+Decision: the tag is deleted, and gets no new version. A new version would take memory for as long as the session's TTL.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from typing import Any, Final, Generic, NamedTuple, TypeVar
+
+from crdtcache import NoAnswer, Node
+from crdtcache.cache.interfaces.cluster_view import Reach, Skips
+from crdtcache.cache.tags import tag_keys
+from crdtcache.cache.waiting_reads import WaitPolicy
+from crdtcache.config.times_and_sizes import Seconds
+from crdtcache.contrib._shared.internals import Internals
+from crdtcache.process.steps import StepsTo
+
+T = TypeVar("T")
+
+ATTEMPTS: Final = 3
+"""An attempt fails if the replica stops answering in the middle of it. The next one first waits out that outage."""
+
+
+class FinalSessions(NamedTuple):
+    """The writes of sessions on `node`. They raise `NoAnswer` if its replica is silent for all of `wait_policy`.
+
+    Each waits up to `wait_s` for the nodes of `wait_for`. With None, the caller's request waits instead, or nobody.
+    """
+
+    node: Node[Any, Any]
+    internals: Internals
+    wait_policy: WaitPolicy
+    wait_s: float | None
+    wait_for: Reach = "region"
+
+    def begin(self, key: str, data: object, ttl: Seconds | None, more_tags: Sequence[str] = ()) -> StepsTo[None]:
+        """Store a new session."""
+        for _ in range(ATTEMPTS):
+            if (yield from self.store(key, data, ttl, [key, *more_tags], if_present=False)):
+                return
+        raise interrupted()
+
+    def store(self, key: str, data: object, ttl: Seconds | None, tags: list[str], *, if_present: bool) -> StepsTo[bool]:
+        """One attempt to store a session. False if it has ended, or if the replica has stopped answering."""
+        waiting = self.internals.waiting
+        yield from self.internals.lookups.reach(tag_keys(tags), self.wait_policy)
+        set_ = partial(self._before_wait, self.node.set)
+        write = Either(set_, self.node.aset, key, data, ttl, tags=tags, if_present=if_present)
+        large = waiting.state.ledger.large
+        try:
+            yield write
+            if write.result is None:
+                return self.internals.is_disabled
+            self._before_wait(self.internals.flag_session, key)
+            yield from self._confirm(waiting.skips_since(large))
+        finally:
+            waiting.send_deferred()
+        return True
+
+    def end(self, keys: Sequence[str], delete: Callable[[list[str]], T], others: Sequence[str] = ()) -> StepsTo[T]:
+        """End the sessions under `keys`, and return the result of `delete`, which gets those keys and the `others`.
+
+        The tags go last. Otherwise a save could still find a session that has no tag yet, and give it a new one.
+        """
+
+        def end() -> T:
+            result = delete([*keys, *others])
+            for tag in tag_keys(keys):
+                self.internals.delete_unseen(tag)
+            return result
+
+        return self.remove(end, [*keys, *others, *tag_keys(keys)])
+
+    def remove(self, removal: Callable[[], T], keys: Sequence[str]) -> StepsTo[T]:
+        """Call `removal`, which changes `keys`, even if the task is cancelled. In an outage, its writes stay queued."""
+        waiting = self.internals.waiting
+
+        def catch_up_and_remove() -> T:
+            self.internals.lookups.catch_up_here(self.wait_policy)
+            return self._before_wait(removal)
+
+        step = Either(catch_up_and_remove, partial(waiting.aremove, removal, keys, self.wait_policy))
+        try:
+            yield step
+            yield from self._confirm(Skips.VALUES)
+        finally:
+            waiting.send_deferred()
+        return step.result
+
+    def _before_wait(self, write: Callable[..., T], *args: Any, **kwargs: Any) -> T:
+        """Call `write`, whose changes share a frame with the wait that follows."""
+        if self.wait_s is None:
+            return write(*args, **kwargs)
+        return self.internals.waiting.deferred(write, *args, **kwargs)
+
+    def _confirm(self, skips: Skips) -> StepsTo[None]:
+        """Wait until the region has the writes of this process. A stalled peer is skipped, but not the own replica."""
+        refuse_closed_node(self.internals)
+        if self.wait_s is not None:
+            waiting = self.internals.waiting
+            yield Either(waiting.wait_region, waiting.await_region, self.wait_s, self.wait_for, skips, self.wait_policy)
+
+
+class Either(Generic[T]):
+    """The step that makes a blocking call, or awaits its async version with the same arguments."""
+
+    result: T
+
+    def __init__(self, call: Callable[..., T], acall: Callable[..., Awaitable[T]], *args: Any, **kwargs: Any) -> None:
+        self._call = partial(call, *args, **kwargs)
+        self._acall = partial(acall, *args, **kwargs)
+
+    def block(self) -> None:
+        """Make the blocking call."""
+        self.result = self._call()
+
+    async def await_(self) -> None:
+        """Await the async version."""
+        self.result = await self._acall()
+
+
+def refuse_closed_node(internals: Internals) -> None:
+    """Raises `NoAnswer` if the node has left its peers. It hears of no log-out, and nobody hears of its own."""
+    if internals.waiting.has_left():
+        raise NoAnswer("this node is closed, so it shares no sessions with its peers; call start() to join again")
+
+
+def interrupted() -> NoAnswer:
+    """The error of a call that has used up its `ATTEMPTS`."""
+    return NoAnswer("the replica of this node has stopped answering during the call")

@@ -1,0 +1,161 @@
+"""Gives the sessions of Django and Flask-Session the guarantees of `Sessions`, through `get`, `set` and `delete`.
+
+What a `set` means depends on the lookup before it (`session_lookups`):
+
+    after a hit, unchanged        an extension, which mostly writes nothing, and loses to any other change
+    after a hit, changed          a save, which never creates the session
+    after a miss of `cached_db`   a load of the session's row, which loses to a log-out
+    otherwise                     a log-in
+
+Decision: the `add` of a session holds no election. Its key is random, so it has no rival. And during an election the
+value is not flagged as a session, so a full cache could lose it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from math import inf
+from typing import Any, Final, TypeVar
+
+from crdtcache import ValueTooLarge
+from crdtcache.config.times_and_sizes import MISSING
+from crdtcache.contrib._shared.final_sessions import ATTEMPTS, Either, FinalSessions, interrupted
+from crdtcache.contrib._shared.new_sessions import note_new
+from crdtcache.contrib._shared.outages import strictly
+from crdtcache.contrib._shared.request_writes import wait_at_once
+from crdtcache.contrib._shared.session_lookups import lookup_before, note_absence, note_hit, note_load, note_save
+from crdtcache.contrib.adapter import Adapter
+from crdtcache.process.steps import StepsTo, await_, block
+
+T = TypeVar("T")
+
+#: How often a log-out repeats its delete at most; once is usual. The limit keeps the log-out from hanging if another
+#: program keeps creating the key.
+_MOST_REPEATS: Final = 32
+
+
+class SessionAdapter(Adapter):
+    """An adapter whose framework keeps sessions in it. Its changes are steps, for `_run` or `_arun`.
+
+    `has_row` says that a database has the session too, so that a miss logs nobody out.
+    """
+
+    def _run(self, steps: StepsTo[T]) -> T:
+        self._first_use.node()
+        with self._signing():
+            return block(steps)
+
+    async def _arun(self, steps: StepsTo[T]) -> T:
+        await self._first_use.aready()
+        with self._signing():
+            return await await_(steps)
+
+    def _final(self) -> FinalSessions:
+        first_use = self._first_use
+        wait_policy = first_use.in_this_thread(strictly(self._wait_policy))
+        return FinalSessions(first_use.node(), first_use.internals, wait_policy, self._own_wait_s(), self._wait_for)
+
+    def _decided(self, key: str, call: Callable[[], T]) -> Either[T]:
+        """The step that makes a plain `call` which depends on the entry of `key`."""
+        return Either(call, partial(self._adecide, key, call))
+
+    # ---- reading --------------------------------------------------------------------------------------------------
+
+    def _get_session(self, key: str, default: Any, *, has_row: bool = False) -> Any:
+        session = self._get_strictly(key, MISSING, 0 if has_row else inf)
+        if session is MISSING and has_row:
+            note_load(self._first_use, key, self._first_use.internals.begin_load(key))
+            return default
+        return self._noted(key, session, default)
+
+    async def _aget_session(self, key: str, default: Any, *, has_row: bool = False) -> Any:
+        internals = self._first_use.internals
+        with self._signing():
+            session = await self._first_use.afetch(key, MISSING, strictly(self._wait_policy, 0 if has_row else inf))
+        if session is MISSING and has_row:
+            note_load(self._first_use, key, await internals.awith_entries(key, partial(internals.begin_load, key)))
+            return default
+        return self._noted(key, session, default)
+
+    def _noted(self, key: str, session: Any, default: Any) -> Any:
+        if session is MISSING:
+            note_absence(key)
+            return default
+        note_hit(self._first_use, key, session)
+        self._first_use.internals.note_session_read(key)
+        return session
+
+    def _exists(self, key: str, *, has_row: bool) -> StepsTo[bool]:
+        wait_policy = strictly(self._wait_policy, 0 if has_row else inf)
+        yield (found := Either(self._first_use.fetch, self._first_use.afetch, key, MISSING, wait_policy))
+        return found.result is not MISSING
+
+    # ---- writing --------------------------------------------------------------------------------------------------
+
+    def _add_session(self, key: str, session: Any, ttl: float | None) -> StepsTo[bool]:
+        if (yield from self._exists(key, has_row=False)):
+            return False
+        if ttl is None or ttl > 0:
+            yield from self._final().begin(key, session, ttl)
+            note_new(key)
+        return True
+
+    def _set_session(
+        self, key: str, session: Any, ttl: float | None, *, if_present: bool = False, has_row: bool = False
+    ) -> StepsTo[bool]:
+        """Returns whether the session was stored or extended. Without a row, one that is too large raises."""
+        if ttl is not None and ttl <= 0:
+            return bool((yield from self._end_sessions([key]))) or not if_present
+        internals = self._first_use.internals
+        lookup = lookup_before(self._first_use, key, session)
+        if lookup is not None and lookup.is_unchanged(session):
+            yield (extension := self._decided(key, partial(internals.extend_session, key, ttl)))
+            internals.note_session_saved(key)
+            return extension.result
+        try:
+            if lookup is not None and lookup.began and not if_present:
+                yield self._decided(key, partial(internals.end_session_load, key, session, ttl, lookup.began))
+            elif lookup is None and not if_present:
+                yield from self._final().begin(key, session, ttl)
+                return True
+            elif not (yield from self._save_session(key, session, ttl, has_row=has_row)):
+                return False
+        except ValueTooLarge as error:
+            if not has_row:
+                raise
+            internals.not_stored(self._title, key, error)
+            yield from self._end_sessions([key])
+            return False
+        note_save(self._first_use, key, session)
+        internals.note_session_saved(key)
+        return True
+
+    def _save_session(self, key: str, session: Any, ttl: float | None, *, has_row: bool) -> StepsTo[bool]:
+        final = self._final()
+        for _ in range(ATTEMPTS):
+            yield from final.internals.lookups.reach([key], final.wait_policy)
+            if (yield from final.store(key, session, ttl, [key], if_present=True)):
+                return True
+            if has_row:  # the former row may be evicted, or on its way from another process
+                yield from self._end_sessions([key])
+                return False
+            if not (yield from self._exists(key, has_row=False)):
+                return False
+        raise interrupted()
+
+    def _end_sessions(self, keys: list[str], others: Sequence[str] = ()) -> StepsTo[int]:
+        """Log the sessions out, and delete the `others` with the same wait. Returns how many of all existed."""
+        for key in keys:
+            note_absence(key)
+        delete = self._first_use.node().delete_many
+        if not self._first_use.internals.may_run_0_13:
+            return (yield from self._final().end(keys, delete, others))
+        # Only for a rolling upgrade with 0.13.0, which saves without the tag. Such a save arrives before its process
+        # confirms the delete. So the delete is repeated after each confirmation, until it finds nothing.
+        wait_at_once()
+        existed = yield from self._final().end(keys, delete, others)
+        for _ in range(_MOST_REPEATS):
+            if not (yield from self._final().remove(partial(delete, keys), keys)):
+                break
+        return existed

@@ -1,0 +1,223 @@
+"""No request undoes a log-out of Flask-Session or Django, and a log-in that succeeds is stored."""
+
+from __future__ import annotations
+
+import os
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from flask import Flask, session
+from flask_caching import Cache
+from flask_session import Session
+
+from crdtcache import Node, ValueTooLarge
+from crdtcache.testing import LocalCluster
+from tests.system.contrib.support import DJANGO, script
+from tests.system.contrib.test_django_sessions import WORKER
+
+
+class Site:
+    """A Flask app on `node`. Each request has a thread of its own, and runs the function that it is given."""
+
+    def __init__(self, node, **config):
+        self.app = app = Flask("shop")
+        app.testing = True
+        options = {"node": node, "WAIT": False}
+        config = {"CACHE_TYPE": "crdtcache.contrib.flask.CrdtCache", "CACHE_OPTIONS": options, **config}
+        self.cache = Cache(app, config=config)
+        app.config.update(SESSION_TYPE="cachelib", SESSION_CACHELIB=self.cache.cache)
+        Session(app)
+        self._views = []
+        app.add_url_rule("/<int:number>", "view", lambda number: {"result": self._views[number]()})
+
+    def _get(self, cookie, view):
+        self._views.append(view)
+        client = self.app.test_client(use_cookies=False)
+        with ThreadPoolExecutor(1) as thread:
+            return thread.submit(client.get, f"/{len(self._views) - 1}", headers={"Cookie": cookie}).result()
+
+    def log_in(self):
+        return self._get("", lambda: session.update(user="Ada", items=[])).headers["Set-Cookie"].partition(";")[0]
+
+    def run(self, cookie, view):
+        return self._get(cookie, view).json["result"]
+
+    def user(self, cookie):
+        return self.run(cookie, lambda: session.get("user"))
+
+
+class Salted:
+    """A codec that gives other bytes each time, as one that encrypts does."""
+
+    tag = 200
+
+    def encode(self, value):
+        return os.urandom(8) + repr(value).encode()
+
+    def decode(self, data):
+        return eval(data[8:])
+
+
+def log_out():
+    session.clear()
+
+
+def drop_user():
+    del session["user"]
+
+
+def change():
+    session["theme"] = "dark"
+
+
+@pytest.mark.parametrize("codec", [None, Salted()])
+@pytest.mark.parametrize(("ending", "rest"), [(log_out, change), (log_out, bool), (drop_user, bool)])
+def test_a_running_request_of_flask_undoes_no_log_out(ending, rest, codec):
+    with Node(listen=None, control=False, codec=codec) as node:
+        site = Site(node)
+        cookie = site.log_in()
+        site.run(cookie, lambda: [site.run(cookie, ending), rest()])
+        assert site.user(cookie) is None
+
+
+def test_a_request_that_reads_many_sessions_and_deletes_its_own_stays_logged_out(alone):
+    site = Site(alone)
+    cookies = [site.log_in() for _ in range(40)]
+    keys = [cookie.replace("=", ":") for cookie in cookies]
+    assert site.run(cookies[0], lambda: [len(site.cache.get_many(*keys[1:])), site.cache.delete(keys[0])]) == [39, True]
+    assert [site.user(cookie) for cookie in cookies[:2]] == [None, "Ada"]
+
+
+def test_a_change_inside_a_session_is_saved(alone):
+    site = Site(alone)
+    cookie = site.log_in()
+    site.run(cookie, lambda: session["items"].append("book"))
+    assert site.run(cookie, lambda: session["items"]) == ["book"]
+
+
+def test_a_script_can_store_the_session_again_that_it_has_replaced(alone):
+    cache = Site(alone).cache
+    cache.set("session:1", {"n": 1})
+    first = cache.get("session:1")
+    cache.set("session:1", {"n": 2})
+    cache.set("session:1", first)
+    assert cache.get("session:1") == {"n": 1}
+
+
+def test_a_session_that_is_too_large_fails_its_request_and_stays_as_it_was(alone):
+    site = Site(alone)
+    cookie = site.log_in()
+    for each in ("", cookie):
+        with pytest.raises(ValueTooLarge):
+            site.run(each, lambda: session.update(user=os.urandom(20_000)))
+    assert site.user(cookie) == "Ada"
+
+
+def test_a_save_of_flask_beyond_a_partition_undoes_no_log_out():
+    with LocalCluster(2) as cluster:
+        here, there = map(Site, cluster)
+        ended, kept = here.log_in(), here.log_in()
+        assert cluster.converged(60)
+        cluster.cut(1)
+        here.run(ended, log_out)
+        there.run(ended, change)
+        there.run(kept, change)
+        cluster.heal()
+        assert cluster.converged(60)
+        assert [site.user(cookie) for cookie in (ended, kept) for site in (here, there)] == [None, None, "Ada", "Ada"]
+
+
+def test_each_removal_of_a_session_of_django_is_final():
+    script(
+        DJANGO
+        + WORKER
+        + """
+    endings = [
+        lambda cache, key: cache.delete(key),
+        lambda cache, key: cache.delete_many(["page", key]),
+        lambda cache, key: cache.delete_pattern(key + "*"),
+        lambda cache, key: cache.touch(key, 0),
+        lambda cache, key: cache.set(key, {}, 0),
+        lambda cache, key: cache.set_many({key: {}}, 0),
+        lambda cache, key: asyncio.run(cache.adelete(key)),
+        lambda cache, key: asyncio.run(cache.atouch(key, 0)),
+        lambda cache, key: asyncio.run(cache.aset(key, {}, 0)),
+    ]
+    with LocalCluster(2) as cluster:
+        one, other = cluster
+        sessions = [Worker(one) for _ in range(len(endings) + 1)]
+        for session in sessions:
+            session["user"] = "Ada"
+            session.save()
+        assert cluster.converged(20)
+        cluster.cut(1)
+        for session, end in zip(sessions, endings):
+            session._cache._wait_s = None
+            end(session._cache, session.cache_key)
+        for session in sessions:
+            far = Worker(other, session.session_key)
+            far._cache._wait_s = None
+            far["calls"] = 1
+            far.save()
+        cluster.heal()
+        assert cluster.converged(20)
+        users = [Worker(one, session.session_key).get("user") for session in sessions]
+        assert users == [None] * len(endings) + ["Ada"], users
+    """
+    )
+
+
+def test_an_unchanged_session_of_django_does_not_replace_a_newer_one():
+    script(
+        DJANGO
+        + """
+    from concurrent.futures import ThreadPoolExecutor
+    from django.contrib.sessions.backends.cache import SessionStore
+
+    def demote(key):
+        session = SessionStore(key)
+        session["admin"] = False
+        session.save()
+
+    log_in = SessionStore()
+    log_in["admin"] = True
+    log_in.save()
+    assert cache.node.stats()["writes"] == 1
+    page = SessionStore(log_in.session_key)
+    assert page["admin"]
+    with ThreadPoolExecutor(1) as thread:
+        thread.submit(demote, page.session_key).result()
+    page.save()
+    assert SessionStore(page.session_key)["admin"] is False
+    """
+    )
+
+
+def test_a_row_that_was_read_before_a_log_out_is_not_cached():
+    script(
+        DJANGO
+        + """
+    from threading import Thread
+
+    def elsewhere(call, *args):
+        thread = Thread(target=call, args=args)
+        thread.start()
+        thread.join()
+
+    async def load(key, meanwhile):
+        assert await cache.aget(key) is None
+        meanwhile(key)
+        await cache.aset(key, {"user": "Ada"})
+
+    def load_plainly(key, meanwhile):
+        assert cache.get(key) is None
+        meanwhile(key)
+        cache.set(key, {"user": "Ada"})
+
+    for number, run in enumerate([load_plainly, lambda *args: asyncio.run(load(*args))]):
+        ended, kept = (f"django.contrib.sessions.cached_db{name}{number}" for name in ("ended", "kept"))
+        run(ended, lambda key: elsewhere(cache.delete, key))
+        run(kept, bool)
+        assert cache.get_many([ended, kept]) == {kept: {"user": "Ada"}}
+    """
+    )
