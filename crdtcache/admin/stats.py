@@ -22,6 +22,7 @@ def stats_of(state: NodeState, loads: LoaderApi, port_counts: PortCounts) -> dic
         "unreadable": loads.reader.unreadable,
         "unstored": loads.outcomes.unstored,
         "unstored_in_transaction": loads.outcomes.unstored_in_transaction,
+        "dropped_fills": loads.fill_order.overtaken,
         "stale_answers": loads.outcomes.stale_answers,
         "failed_renewals": loads.outcomes.failed_refreshes,
         "waits_timed_out": state.unconfirmed.count,

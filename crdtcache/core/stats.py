@@ -23,6 +23,7 @@ CALL_COUNTERS: Final = {
     "unreadable": "Reads of values that cannot be decoded here",
     "unstored": "Results of functions that could not be stored",
     "unstored_in_transaction": "Results that were not stored because of the transaction of their caller",
+    "dropped_fills": "Sets after a miss that were dropped, because their key was deleted or invalidated meanwhile",
     "stale_answers": "Old results that were served during a refresh or a failure of the source",
     "failed_renewals": "Refreshes that stored no result",
     "waits_timed_out": "Waits for the region that ended without the ack of a node",

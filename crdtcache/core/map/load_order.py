@@ -27,6 +27,14 @@ _LAST = STEP - 1
 # Rule: "reserve" (Q1).
 _PRESUMED = _LAST - 1
 
+# The low bits of the `as_of` of a fill (`cache.fill_order`). Those that say more win a comparison.
+#: Its `as_of` is the time of the delete or clear whose tombstone it replaces.
+FILL_AT_REMOVAL = _LAST - 2
+#: It replaces the tombstone of a recent delete or clear, and began more than `max_drift` after that.
+FILL_AFTER_REMOVAL = _LAST - 4
+#: It follows no recent removal.
+FILL = _LAST - 6
+
 
 class LoadOrder:
     """Tells whether a key has changed since its value began to be computed, even if that change is forgotten already.
@@ -157,6 +165,11 @@ class LoadOrder:
     def _forgotten(self, key: Key) -> int:
         """The time of the latest forgotten change that may concern `key`, which is not in `loaded`; 0 for none."""
         return max(self._shares.get(self._share_of(key), 0) if self._shares else 0, self._of_any, self._of_all)
+
+
+def is_fill(entry: Entry) -> bool:
+    """Whether `entry` is the value of a `set` that has followed a miss. It is ordered as a load, but is none."""
+    return entry[AS_OF] != entry[STAMP] and entry[AS_OF] & _LAST in (FILL, FILL_AFTER_REMOVAL, FILL_AT_REMOVAL)
 
 
 def is_presumed(as_of: int) -> bool:
