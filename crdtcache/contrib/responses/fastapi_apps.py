@@ -1,4 +1,4 @@
-"""Acts outside of all middleware of an app: notes the start of a request, and gives a page its default Cache-Control.
+"""Acts outside of all middleware of an app: notes a request's start and reads, and gives a page its Cache-Control.
 
 Middleware often sets `no-store` only if an answer has no Cache-Control yet, so the default of a page must come last.
 Starlette has no hook there, and a decorator learns its app only during the first request.
@@ -13,6 +13,7 @@ from typing import Final
 from starlette.applications import Starlette
 from starlette.types import Message, Receive, Scope, Send
 
+from crdtcache.contrib.responses.hook_reads import watch_scope
 from crdtcache.contrib.responses.pages import ASK_EACH_TIME
 from crdtcache.process.request_start import note_start
 
@@ -23,11 +24,15 @@ _DEFAULT: Final = tuple(text.encode() for text in ASK_EACH_TIME)
 class _PageSender:
     """Sends the answer to one request."""
 
-    __slots__ = ("_send", "is_page")
+    __slots__ = ("_send", "first_state", "is_page", "reads")
 
-    def __init__(self, send: Send) -> None:
+    def __init__(self, scope: Scope, send: Send) -> None:
         self._send: Callable[[Message], Awaitable[None]] = send
         self.is_page = False
+        #: The inputs that were read so far.
+        self.reads = watch_scope(scope)
+        #: The names in `request.state` that come from the lifespan of the app.
+        self.first_state = {*scope.get("state", ())}
 
     def send(self, message: Message) -> Awaitable[None]:
         if self.is_page and message["type"] == "http.response.start":
@@ -53,7 +58,7 @@ def follow_apps() -> None:
             await bound(scope, receive, send)
             return
         note_start(scope)
-        answer = scope[_KEY] = _PageSender(send)
+        answer = scope[_KEY] = _PageSender(scope, send)
         try:
             await bound(scope, receive, answer.send)
         finally:
@@ -68,3 +73,13 @@ def add_default_later(scope: Scope) -> bool:
     if answer is not None:
         answer.is_page = True
     return answer is not None
+
+
+def reads_so_far(scope: Scope) -> set[str]:
+    """The inputs that middleware and dependencies have read."""
+    return set(scope[_KEY].reads) if _KEY in scope else set()
+
+
+def has_own_state(scope: Scope) -> bool:
+    """Whether middleware or a dependency has left something in `request.state`."""
+    return _KEY not in scope or not scope[_KEY].first_state.issuperset(scope.get("state", ()))

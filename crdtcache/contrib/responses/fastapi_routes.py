@@ -17,7 +17,7 @@ from starlette.background import BackgroundTasks
 from starlette.types import Scope
 
 from crdtcache import Node
-from crdtcache.contrib.responses.fastapi_apps import follow_apps
+from crdtcache.contrib.responses.fastapi_apps import follow_apps, reads_so_far
 from crdtcache.contrib.responses.fastapi_declarations import rule_for
 from crdtcache.contrib.responses.fastapi_rendering import Renderer
 from crdtcache.contrib.responses.fastapi_visits import RequestObjects, RouteVisit, decoded
@@ -26,7 +26,6 @@ from crdtcache.contrib.responses.page_cache import PageCache
 from crdtcache.contrib.responses.pages import may_use_cache
 from crdtcache.contrib.responses.request_keys import Headers, KeyRule, RequestKey
 from crdtcache.loading.functions.cached import check_function, is_async
-from crdtcache.loading.refresh.caller_state import is_connection
 from crdtcache.loading.routes.find_view import as_page, hidden_page, included_routes, inclusions_of, layers_of
 from crdtcache.loading.routes.inputs import Input, RouteInputs
 
@@ -109,6 +108,7 @@ class CachedRoute:
         placement = self._placement(scope)
         if placement is None or additions.status_code:
             return None
+        of_hooks = reads_so_far(scope)
         headers = decoded(scope["headers"])
         by_name = dict(headers)
         if not may_use_cache(scope["method"], by_name):
@@ -117,6 +117,7 @@ class CachedRoute:
             return None
         exchange = RequestObjects(request, additions, tasks)
         visit = RouteVisit(self._function, args, kwargs, exchange, placement.rule, placement.renderer)
+        visit.read_by_hooks = of_hooks
         return _Lookup(_key(request, headers, items, placement.rule), visit, by_name.get("if-none-match"))
 
     def _placement(self, scope: Scope) -> _RouteFacts | None:
@@ -160,9 +161,17 @@ class CachedRoute:
         for name in placement.ignored:
             arguments.pop(name, None)
         for name in placement.plain.intersection(arguments):
-            if isinstance(arguments[name], Node) or is_connection(arguments[name]):
+            if isinstance(arguments[name], Node) or _is_connection(arguments[name]):
                 del arguments[name]
         return arguments
+
+
+def _is_connection(value: object) -> bool:
+    """Whether `value` is a connection, session or cursor of a database."""
+    has = functools.partial(hasattr, type(value))
+    if has("execute"):
+        return any(map(has, ("fetchone", "transaction", "rollback")))
+    return has("rollback") and has("cursor")
 
 
 def _is_ignored(taken: Input, rule: KeyRule) -> bool:
@@ -174,6 +183,9 @@ def _key(request: Request, headers: Headers, arguments: list[tuple[str, object]]
     scope = request.scope
     raw_path = (scope.get("raw_path") or b"").partition(b"?")[0]  # some servers and test clients append the query
     target = (*map(scope.get, _URL), raw_path, *[value for name, value in headers if name == "host"])
+    tls = (scope.get("extensions") or {}).get("tls") or {}
+    if certificate := [str(part) for name in ("client_cert_name", "client_cert_chain") if (part := tls.get(name))]:
+        target += tuple(certificate)
     client = scope.get("client")
     held, left_out = rule.headers(headers, client[0] if client else "")
     content = ""

@@ -13,7 +13,7 @@ from starlette.background import BackgroundTasks
 from starlette.exceptions import HTTPException
 
 from crdtcache._private_parts import PrivatePart
-from crdtcache.contrib.responses.fastapi_apps import add_default_later
+from crdtcache.contrib.responses.fastapi_apps import add_default_later, has_own_state
 from crdtcache.contrib.responses.fastapi_rendering import Renderer
 from crdtcache.contrib.responses.input_reads import InputReads
 from crdtcache.contrib.responses.pages import ASK_EACH_TIME, Page
@@ -106,6 +106,11 @@ class RouteVisit(Visit):
         _ = self.request.cookies
         _COOKIES.is_on(self.request)  # only to warn: `InputReads` counts all cookies if it cannot watch them
         return InputReads(self.request, source="scope", cookies=_COOKIES.name)
+
+    def has_used_hooks(self, reads: InputReads) -> bool:
+        """Whether the route has read `request.state` or the user."""
+        used = reads.attributes & _LEFT_BY_OTHERS
+        return has_own_state(self._scope) if used == {"state"} else bool(used)
 
     @contextmanager
     def watching_session(self, reads: InputReads) -> Iterator[None]:

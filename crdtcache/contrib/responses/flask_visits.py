@@ -9,11 +9,10 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
-from http import HTTPStatus
+from contextlib import ExitStack, contextmanager
 from typing import Any, Final
 
-from flask import after_this_request, current_app, g, request, request_finished
+from flask import after_this_request, current_app, g, request, request_finished, request_started, request_tearing_down
 from werkzeug.exceptions import HTTPException
 from werkzeug.wrappers import Response
 
@@ -24,13 +23,15 @@ from crdtcache.contrib.responses.visits import READS_SESSION, Visit
 from crdtcache.core.entry import Packed, Value
 from crdtcache.errors import EncodeError
 from crdtcache.loading.keys.call_keys import rows_in
-from crdtcache.loading.routes.request_reads import reads_of
+from crdtcache.loading.routes.find_view import flask_request, flask_view, is_page
+from crdtcache.loading.routes.request_reads import reads_of, stop_counting, uncounted_vars
 from crdtcache.loading.routes.side_effects import State, flask_effects, flask_session
 from crdtcache.values.format import decode, encode
 from crdtcache.values.libraries.werkzeug_responses import may_call_on_close
 from crdtcache.values.registry import learning_classes
 
 _IS_PAGE: Final = "crdtcache.is_page"  # a key in the WSGI environ
+_HOOKS: Final = "_crdtcache_hooks"  # an attribute of the request
 _HAS_SIGNALS: Final = "blinker" in sys.modules  # Flask before 2.3 can run without
 
 
@@ -41,6 +42,8 @@ class ViewVisit(Visit):
     is_outermost = True
     #: What the view has returned to this request.
     _result: Any = None
+    #: The reads of `g` before the view ran.
+    _reads_of_g = 0
 
     def take(self, result: Any) -> None:
         """Render the result, unless the code above the view may have to."""
@@ -69,8 +72,6 @@ class ViewVisit(Visit):
             self.status, headers = head.status_code or 200, _headers_of(head)
         if isinstance(body, Iterator):
             return
-        if rest and isinstance(rest[0], HTTPStatus):
-            result = (body, int(rest[0]), *rest[1:])
         if not _is_storable(result):
             self.obstacle = (
                 f"returns a {type(body).__name__} with objects that cannot be stored; put cached_view above the "
@@ -88,7 +89,12 @@ class ViewVisit(Visit):
 
     def input_reads(self) -> InputReads:
         """Watch the WSGI environ."""
+        self._reads_of_g = _reads_of_g()
         return InputReads(self.request, source="environ", cookies="cookies")
+
+    def has_used_hooks(self, _reads: InputReads) -> bool:
+        """Whether the view has read `g`."""
+        return _reads_of_g() > self._reads_of_g
 
     @contextmanager
     def watching_session(self, _reads: InputReads) -> Iterator[None]:
@@ -99,11 +105,10 @@ class ViewVisit(Visit):
             self.obstacle = READS_SESSION
             return
         was_read, session.accessed = session.accessed, False
-        reads = reads_of(g._get_current_object())  # noqa: SLF001 - public, by Flask's manual
-        before = reads.total()
+        before = _reads_of_g()
         try:
             yield
-            if session.accessed or (was_read and reads.total() > before):
+            if session.accessed or (was_read and _reads_of_g() > before):
                 self.obstacle = READS_SESSION
         finally:
             session.accessed |= was_read  # the flag gives the response its "Vary: Cookie"
@@ -149,8 +154,36 @@ def _add_default(_app: object, response: Response, **_: object) -> None:
         response.headers.setdefault(*ASK_EACH_TIME)
 
 
+def _reads_of_g() -> int:
+    return reads_of(g._get_current_object()).total()  # noqa: SLF001 - public, by Flask's manual
+
+
+def _watch_hooks(app: Any, **_: object) -> None:
+    """In a request for a page, note the reads until `end_hooks`. A bare page has two layers: itself and its view."""
+    layers = flask_view()
+    has_hooks = any(app.before_request_funcs.values()) or any(app.url_value_preprocessors.values())
+    if (has_hooks or len(layers) > 2) and any(map(is_page, layers)):
+        current, stack = flask_request(), ExitStack()
+        reads = InputReads(current, source="environ", cookies="cookies")
+        uncounted_vars(current)[_HOOKS] = reads, stack
+        stack.enter_context(reads.watching())
+
+
+def end_hooks(_app: object = None, **_: object) -> set[str]:
+    """The inputs that the hooks and outer decorators of the current request have read."""
+    current = flask_request()
+    if current is None or _HOOKS not in uncounted_vars(current):
+        return set()
+    reads, stack = uncounted_vars(current).pop(_HOOKS)
+    stack.close()
+    stop_counting(current)
+    return set(reads.names)
+
+
 if _HAS_SIGNALS:
+    request_started.connect(_watch_hooks)
     request_finished.connect(_add_default)
+    request_tearing_down.connect(end_hooks)
 
 
 def _headers_of(response: Any) -> Headers:
@@ -166,7 +199,7 @@ def _page_of(response: Any) -> Page | None:
 def _is_storable(result: object) -> bool:
     """Whether a copy of `result` renders alike.
 
-    That of an ORM object could not load its other attributes, and that of an `HTTPStatus` would be a plain number.
+    That of an ORM object could not load its other attributes.
     """
     try:
         stored = _encoded(result)

@@ -73,7 +73,8 @@ is_credential_header: Final = matcher(
         *("cookie", "authorization", "proxy-authorization", "x-authorization", "x-auth-*", "x-session-*"),
         *("api-key", "apikey", "x-api-key", "x-*-api-key", "token", "*-token", "x-tenant", "x-tenant-id"),
         *("x-user", "x-user-id", "x-user-email", "x-username", "remote-user", "x-remote-user"),
-        *("x-forwarded-user", "x-forwarded-email", "x-forwarded-client-cert"),
+        *("x-forwarded-user", "x-forwarded-email"),
+        *("*client-cert*", "*clientcert*", "*ssl-client-*", "x-ssl-cert", "x-client-dn", "cf-cert-*"),
         *("x-amzn-oidc-*", "x-goog-authenticated-user-*", "x-ms-client-principal*", "cf-access-*"),
     )
 )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import Callable, Collection, Mapping
 from typing import Any, TypedDict
 
@@ -11,6 +12,7 @@ from crdtcache.errors import ConfigError
 from crdtcache.loading.functions.cached import check_times
 from crdtcache.loading.keys.call_keys import KeyOf, Tags, tag_maker
 from crdtcache.loading.keys.function_names import outer_names
+from crdtcache.loading.keys.source_places import source_place
 from crdtcache.loading.refresh.failure_backoff import Errors
 from crdtcache.values.registry import register_result
 
@@ -56,6 +58,9 @@ class RouteOptions:
         own_names = {*KeyOf(function).names, *outer_names(function)}
         self.parameters = KeyOf(function, ignore & own_names)
         self.name = self.parameters.name
+        route = inspect.unwrap(function)
+        #: It changes with the route's source file, so that a release shows no page of another.
+        self.source = ascii(source_place(route, route.__code__)) if hasattr(route, "__code__") else ""
         self.rule = KeyRule(self.passed_on.pop("vary", None), ignore - own_names)
         self.tags_of = tag_maker(function, self.passed_on.pop("tags", ()))
         register_result(function)

@@ -42,7 +42,9 @@ class PageCache:
             options["tags"] = lambda _digest, _key, visit: self._tags(visit)
         literal = f"{prefix}:{self._name}".replace("{", "{{").replace("}", "}}")
         # No refresh runs in the background, because the sessions of dependencies end with their request.
-        cached = cache.cached(key=f"{literal}:{{digest}}", cache_if=bool, background=False, **options)
+        cached = cache.cached(
+            key=f"{literal}:{{digest}}", ignore=["key", "visit"], cache_if=bool, background=False, **options
+        )
         self._load: Any = cached(self._loader(is_async=is_async))
         self._shown = ShownResults(self._load)
 
@@ -56,7 +58,7 @@ class PageCache:
 
     def _digest(self, key: RequestKey, visit: Visit) -> str:
         """If an option shortens `key`, the tags may name a user whom it lacks. Other tags then mean another page."""
-        return key.digest() if visit.rule.is_default else key.digest(self._tags(visit))
+        return key.digest(self._route.source, () if visit.rule.is_default else self._tags(visit))
 
     def _loader(self, *, is_async: bool) -> Callable[..., Any]:
         """The function to cache. It has the name of the route, for logs and statistics."""

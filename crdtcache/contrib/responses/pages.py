@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
@@ -15,6 +16,7 @@ from crdtcache.contrib.responses.request_keys import Headers, KeyRule, digest_of
 ASK_EACH_TIME: Final = ("cache-control", "private, no-cache")
 _FORBIDDING: Final = frozenset({"private", "no-store", "no-cache"})
 _ABOUT_THE_BODY: Final = ("content-length", "content-type", "content-encoding")
+_NONCE: Final = re.compile(rb"\snonce=[\"'\w]", re.IGNORECASE)
 
 
 class Page(NamedTuple):
@@ -43,6 +45,8 @@ class Page(NamedTuple):
         """What the route has done that keeps this page from other requests, or ""."""
         if self.header("set-cookie"):
             return "sets a cookie"
+        if self._has_nonce():
+            return "has a CSP nonce, which must be new in each answer"
         directives = parse_dict_header(self.header("cache-control").lower())
         if forbidding := _FORBIDDING.intersection(directives):
             return f"sends Cache-Control: {min(forbidding)}"
@@ -54,6 +58,16 @@ class Page(NamedTuple):
             if name == "*" or not rule.holds(name):
                 return f"varies by the header {name!r}, which its key lacks"
         return ""
+
+    def _has_nonce(self) -> bool:
+        """The policy is often added later, by a hook or middleware. So the attribute in the HTML counts too."""
+        if any(name.startswith("content-security-policy") and "'nonce-" in value for name, value in self.headers):
+            return True
+        if self.is_rendered and "html" not in self.header("content-type"):
+            return False
+        body = self.body[0] if isinstance(self.body, tuple) and self.body else self.body
+        html = body.encode(errors="replace") if isinstance(body, str) else body
+        return isinstance(html, bytes) and _NONCE.search(html) is not None
 
     def varies_by(self) -> list[str]:
         """The names in its header `Vary`."""

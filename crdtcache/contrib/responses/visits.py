@@ -6,6 +6,7 @@ from collections.abc import Callable, Collection, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import Any, Final
 
+from crdtcache.contrib.responses.hook_reads import always_counting
 from crdtcache.contrib.responses.input_reads import InputReads
 from crdtcache.contrib.responses.known_names import is_credential_header
 from crdtcache.contrib.responses.pages import Page
@@ -39,6 +40,8 @@ class Visit:
     unstored_result = ""
     #: The names of the headers, cookies and addresses that the route has read.
     inputs: Collection[str] = ()
+    #: Those that were read before the route (`hook_reads`).
+    read_by_hooks: Collection[str] = ()
     #: The seconds since the page that answers this request was rendered.
     age_s = 0
     session_cookie = SESSION
@@ -82,6 +85,10 @@ class Visit:
         """What notices the reads of this framework's request."""
         raise NotImplementedError
 
+    def has_used_hooks(self, reads: InputReads, /) -> bool:
+        """Whether the route has read the place in which hooks leave their findings."""
+        raise NotImplementedError
+
     def watching_session(self, reads: InputReads, /) -> AbstractContextManager[None]:
         """A block that sets `obstacle` if the code in it reads the session, or what a hook may have taken from it.
 
@@ -109,7 +116,8 @@ class Visit:
                 self.obstacle = effect
 
     def _note_reads(self, reads: InputReads) -> None:
-        self.inputs = reads.names
+        of_hooks = self.read_by_hooks if self.has_used_hooks(reads) else always_counting(self.read_by_hooks)
+        self.inputs = {*reads.names, *of_hooks}
         headers = reads.names | {_HEADER_OF[name] for name in reads.attributes & _HEADER_OF.keys()}
         if ALL_HEADERS in headers or reads.attributes & _FROM_ANY_CREDENTIAL:
             headers.update(name.lower() for name in self.rule.ignore)

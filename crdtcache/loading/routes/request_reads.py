@@ -58,6 +58,14 @@ def reads_of(request: Any) -> Counter[str]:
     return _counts_of(request, _counting)
 
 
+def stop_counting(request: Any) -> None:
+    """Give `request` and its headers their own classes back, whose attributes are quicker to read."""
+    for target in (request, request.headers):
+        if _READS in vars(type(target)):
+            object.__setattr__(target, "__class__", type(target).__base__)
+            del uncounted_vars(target)[_READS]
+
+
 def uncounted_vars(target: object) -> dict[str, Any]:
     """As `vars`, but it does not count as a read."""
     attributes: dict[str, Any] = object.__getattribute__(target, "__dict__")
@@ -93,7 +101,7 @@ def _counting(kind: Any) -> type:
 
     read = by_name("__getattribute__", is_read=True)
     write = by_name("__setattr__", is_read=False)
-    return type(kind.__name__, (kind,), {"__getattribute__": read, "__setattr__": write, "__slots__": ()})
+    return type(kind.__name__, (kind,), {"__getattribute__": read, "__setattr__": write, "__slots__": (), _READS: None})
 
 
 @functools.lru_cache(maxsize=64)
@@ -118,4 +126,4 @@ def _counting_headers(kind: Any) -> type:
         return kind.__getattribute__(headers, name)
 
     methods = {name: by_name(name) for name in ("__getitem__", "__contains__", "get", "getlist")}
-    return type(kind.__name__, (kind,), {**methods, "__getattribute__": attribute, "__slots__": ()})
+    return type(kind.__name__, (kind,), {**methods, "__getattribute__": attribute, "__slots__": (), _READS: None})

@@ -98,6 +98,7 @@ class Member:
         {"on": date(2030, 1, 2)},
         ("text", 200, {"X-Total": "1"}),
         ("text", 200),
+        {"status": HTTPStatus.OK},
     ],
     ids=repr,
 )
@@ -116,7 +117,6 @@ def test_a_decorator_above_a_view_gets_its_result_as_it_is(result):
         (("text", {"Set-Cookie": "user=ada"}), "sets a cookie"),
         (("page.html", object()), "put cached_view above"),
         ({"user": object()}, "put cached_view above"),
-        ({"status": HTTPStatus.OK}, "put cached_view above"),
     ],
 )
 def test_a_result_that_suits_one_request_is_not_stored_below_a_decorator(result, cause, caplog):

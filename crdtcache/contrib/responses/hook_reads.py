@@ -1,0 +1,72 @@
+"""Notices which inputs the hooks, middleware and dependencies of an app read before its route runs.
+
+A hook may conclude the country from the client's address, and pass that on in any way. So an address or a cookie that
+it has read always counts for the page.
+
+Decision: an id of a request or a trace counts only if the route reads what the hooks have left for it. Nearly every app
+has a hook that logs such an id, and none of its pages could ever hit.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Collection, Iterator, MutableMapping
+from typing import Any
+
+from crdtcache.contrib.responses.known_names import ADDRESS_HEADERS, is_neutral_header
+from crdtcache.contrib.responses.request_keys import PEER
+from crdtcache.loading.routes.request_reads import ALL_HEADERS
+
+
+def always_counting(names: Collection[str]) -> set[str]:
+    """The addresses and single cookies among the inputs that hooks have read."""
+    addresses = ADDRESS_HEADERS if ALL_HEADERS in names else ADDRESS_HEADERS.intersection(names)
+    return {*addresses, *(name for name in names if name == PEER or name.startswith("cookie="))}
+
+
+class _Value(bytes):
+    """The value of a header in an ASGI scope. Any method, such as `decode`, counts as a read."""
+
+    def __getattribute__(self, attribute: str) -> Any:
+        own = object.__getattribute__(self, "__dict__")
+        if own:
+            own["names"].add(own["name"])
+        return bytes.__getattribute__(self, attribute)
+
+
+class _Client(tuple[Any, ...]):  # noqa: SLOT001 - a tuple can have no slots
+    """The address of the connection in an ASGI scope."""
+
+    names: set[str]
+
+    def __iter__(self) -> Iterator[Any]:
+        self.names.add(PEER)
+        return super().__iter__()
+
+    def __getitem__(self, index: Any) -> Any:
+        self.names.add(PEER)
+        return super().__getitem__(index)
+
+
+def watch_scope(scope: MutableMapping[str, Any]) -> set[str]:
+    """Returns a set that gets the name of each address and neutral header of `scope` that is read from now on.
+
+    The values report that themselves, because each middleware makes its own request, and searches all headers for one.
+    """
+    names: set[str] = set()
+    if scope.get("client"):
+        client = scope["client"] = _Client(scope["client"])
+        client.names = names
+    headers = scope["headers"] = list(scope.get("headers", ()))
+    for at, (raw_name, value) in enumerate(headers):
+        if name := _if_left_out(raw_name):
+            watched = _Value(value)
+            object.__getattribute__(watched, "__dict__").update(names=names, name=name)
+            headers[at] = raw_name, watched
+    return names
+
+
+@functools.lru_cache(maxsize=256)
+def _if_left_out(raw_name: bytes) -> str:
+    name = raw_name.lower().decode("latin-1")
+    return name if name in ADDRESS_HEADERS or name == "baggage" or is_neutral_header(name) else ""
