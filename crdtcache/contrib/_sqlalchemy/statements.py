@@ -27,8 +27,10 @@ class SqlEffect(enum.Enum):
 
     READ = enum.auto()
     LOCK = enum.auto()
-    #: A write that is also used as a lock, and all that may contain one, such as an upsert or a procedure.
+    #: A write that is also used as a lock, and all that may contain one, such as an upsert.
     UPDATE = enum.auto()
+    #: A stored procedure, which may lock and write any row.
+    CALL = enum.auto()
     #: The rollback to a savepoint.
     UNDO = enum.auto()
     #: A plain INSERT or DELETE, or a query of tables that calls an unknown function.
@@ -47,6 +49,8 @@ def effect_of(sql: str, context: Any) -> SqlEffect:
 @functools.lru_cache(maxsize=256)
 def _effect_of_text(sql: str) -> SqlEffect:
     word = first_word(sql)
+    if word in ("CALL", "DO", "EXEC", "EXECUTE"):
+        return SqlEffect.CALL
     if _LOCKING.search(sql):
         return SqlEffect.LOCK
     if word == "ROLLBACK":

@@ -78,7 +78,7 @@ class Watcher:
         effect = effect_of(sql, context)
         if self.rows is None:
             if self.progress.note(effect):
-                self.progress.note_lock(RowLock(sql, values, None, connection.dialect, effect))
+                self.progress.note_lock(RowLock(sql, values, None, connection.dialect, effect, context))
         elif self.rows.is_rereading:
             return
         else:

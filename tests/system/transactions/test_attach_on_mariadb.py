@@ -60,13 +60,11 @@ ADA = sa.select(Member.credits).filter_by(id=2)
 LOCKS = {
     "key": ADA.with_for_update(),
     "shared": ADA.with_for_update(read=True),
-    "email": sa.select(Member.id).filter_by(email="ada").with_for_update(),
-    "email without the key": sa.select(Member.credits).filter_by(email="ada").with_for_update(),
     "subquery": ADA.where(Member.team_id.in_(sa.select(Team.id).where(sa.func.abs(Team.id) > 0))).with_for_update(),
     "text": sa.text("select credits as team from `member` where id = 2 for update"),
-    "one of two conditions": sa.text("select credits from `member` where id = 7 or email = 'ada' for update"),
+    "alias": sa.text("select 1 from `member` m where m.id in (2, :other) for update /* a tag */;").bindparams(other=7),
     "update": sa.text("update `member` set email = 'new' where id = 2"),
-    "update that changes nothing": sa.text("update `member` set credits = credits where email = 'ada'"),
+    "update that changes nothing": sa.text("update `member` set credits = credits where id = 2"),
 }
 
 
@@ -126,25 +124,27 @@ def test_the_locked_row_is_current_and_no_other_is_locked(engine, cached, lock, 
         assert refused_locks(engine) == without_the_cache
 
 
-WITH_AN_OR = {
+BY_KEY = {
     "guarded read": ADA.where((Member.credits > 0) | Member.boss_id.is_(None)).with_for_update(),
     "guarded update": sa.text("update `member` set email = 'new' where id = 2 and (credits > 0 or now() is null)"),
     "the word as a value": sa.update(Member).filter_by(id=2).values(email="OR"),
-    "key among alternatives": sa.text("select credits from `member` where (id = 7 or email = 'ada') for update"),
+    "key in the result": sa.select(Member.id).filter_by(email="ada").with_for_update(),
+    "key behind a function": sa.select(sa.func.upper(Member.email), Member).filter_by(email="ADA").with_for_update(),
+    "key in a star": sa.text("select 1, m.*, 2 as id from `member` as m where email = 'ada' for update"),
 }
 
 
-@pytest.mark.parametrize("lock", WITH_AN_OR)
-def test_an_or_beside_the_key_locks_no_other_row_of_the_table(engine, cached, lock):
+@pytest.mark.parametrize("lock", BY_KEY)
+def test_no_row_is_locked_that_the_key_rules_out(engine, cached, lock):
     with engine.connect() as connection:
-        connection.execute(WITH_AN_OR[lock])
+        connection.execute(BY_KEY[lock])
         without_the_cache = refused_locks(engine)
     with orm.Session(engine) as session:
         cached_boss = copied(session.get(Member, 1))
     with orm.Session(engine) as session:
         ada, _boss = attach(session, [cached, cached_boss])
         top_up(engine)
-        session.execute(WITH_AN_OR[lock])
+        session.execute(BY_KEY[lock])
         assert ada.credits == 110
         assert refused_locks(engine) == without_the_cache
 
