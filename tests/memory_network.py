@@ -67,7 +67,7 @@ class _Host:
         if pair in network.cuts:
             return "Network is unreachable"
         if callee is None or callee.closed:
-            return tcp_sockets.CONNECTION_REFUSED
+            return tcp_sockets.DialFailure.PORT_CLOSED
         near, far = _Stream(delay_s), _Stream(delay_s)
         near.other, far.other = far, near
         network._connections.append((pair, near))

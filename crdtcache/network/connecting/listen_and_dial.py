@@ -40,7 +40,7 @@ from crdtcache.network.connecting.advertise import OwnAddress, first_address
 from crdtcache.network.connecting.async_lookup import resolve
 from crdtcache.network.connecting.neighbours import await_neighbours, warn_if_apart, warn_of_other_user
 from crdtcache.network.connecting.seed_lookup import Answers, Seeds, SeedSource
-from crdtcache.network.connecting.tcp_sockets import CONNECTION_REFUSED, FULL, Listening, PortTaken
+from crdtcache.network.connecting.tcp_sockets import FULL, DialFailure, Listening, PortTaken
 from crdtcache.network.security.credentials import NONE, CredentialSource
 from crdtcache.network.security.hello import check_hello
 from crdtcache.process.clocks import TimeSource
@@ -418,10 +418,10 @@ class Listener:
             if isinstance(admitted, str):
                 with self._lock:
                     self._replica.links.dial_failed(
-                        address, self._clock.reading(), port_closed=admitted == CONNECTION_REFUSED
+                        address, self._clock.reading(), port_closed=admitted is DialFailure.PORT_CLOSED
                     )
                 self._on_change()
-        if admitted == CONNECTION_REFUSED:
+        if admitted is DialFailure.PORT_CLOSED:
             self._open_own_seed(address)
         if isinstance(admitted, str):
             with self._lock:
@@ -456,7 +456,7 @@ class Listener:
             if why == self._admission.refused.get(address):
                 why = "refused"  # `status()` already shows the reason, as a separate condition
             text = f"no other node can be reached ({address}: {why}); working alone, calling on"
-            if why == CONNECTION_REFUSED and (port := self._port_of_seeds()) is not None:
+            if why is DialFailure.PORT_CLOSED and (port := self._port_of_seeds()) is not None:
                 text += f". If this node is meant to have port {port}, say that in listen= too"
             self.conditions.begin("alone", text, warn=alone_s * 1_000 > self._tuning.silent_ms)
 

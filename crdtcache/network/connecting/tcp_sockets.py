@@ -9,6 +9,7 @@ import logging
 import socket
 from collections.abc import Sequence
 from contextvars import ContextVar
+from enum import StrEnum
 from typing import NamedTuple, Protocol
 
 import trio
@@ -26,10 +27,14 @@ _BACKLOG = 128
 _UNSENT_BYTES = 131_072  # with more unsent bytes in the kernel, the link counts as busy
 #: The errors of a system that is short of file descriptors or memory for a moment
 FULL = {errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM}
-CONNECTION_REFUSED = "Connection refused"
-"""The result of `call` if the host is there, and no process listens."""
 
 _log = logging.getLogger("crdtcache")
+
+
+class DialFailure(StrEnum):
+    """The results of `call` on which its callers act. Any other text is only for people."""
+
+    PORT_CLOSED = "Connection refused"  # the host is there, and no process listens
 
 
 async def call(address: str, timeout_s: float, limiter: trio.CapacityLimiter) -> trio.abc.Stream | str:
@@ -47,12 +52,12 @@ async def call(address: str, timeout_s: float, limiter: trio.CapacityLimiter) ->
                         return await _connected(host, to.port)
                     except OSError as error:
                         is_refused = isinstance(error, ConnectionRefusedError)
-                        reasons.append(CONNECTION_REFUSED if is_refused else reason_of(error))
+                        reasons.append(DialFailure.PORT_CLOSED if is_refused else reason_of(error))
         except (OSError, UnicodeError, ConfigError, RuntimeError) as error:
             return reason_of(error)  # RuntimeError: the interpreter is ending, and starts no more threads
         # A refusal in one family says nothing of a silent address in the other, at which the node may listen.
         if len(reasons) == len(hosts):
-            return CONNECTION_REFUSED if CONNECTION_REFUSED in reasons else next(iter(reasons), "no address")
+            return max(reasons, key=lambda reason: reason is DialFailure.PORT_CLOSED, default="no address")
     return f"no answer within {timeout_s:g} s"
 
 
