@@ -23,6 +23,10 @@ Keys: TypeAlias = tuple[int, int, int]
 ONE_KEY: Final = (1, 1, 1)
 
 
+class WrongArity(CommandError):
+    """Raised when a command has too few or too many parts."""
+
+
 class Command:
     """One command. `arity`: how many parts it has with its name; -2 for two or more."""
 
@@ -96,7 +100,7 @@ def find(args: list[bytes]) -> Command:
 def check_count(found: Command, args: list[bytes]) -> None:
     """Raises `CommandError` if a command has too few or too many parts."""
     if len(args) != found.arity and (found.arity > 0 or len(args) < -found.arity):
-        raise CommandError(f"ERR wrong number of arguments for '{found.name}' command")
+        raise WrongArity(f"ERR wrong number of arguments for '{found.name}' command")
 
 
 def _text(part: bytes) -> str:

@@ -13,7 +13,7 @@ from functools import partial
 from typing import Final
 
 from crdtcache.server.redis.client import Client
-from crdtcache.server.redis.commands import COMMANDS, command, container, find
+from crdtcache.server.redis.commands import WrongArity, command, container, find
 from crdtcache.server.redis.key_commands import check_flush_mode
 from crdtcache.server.redis.lua import SOURCE_BYTES
 from crdtcache.server.redis.protocol import NOTHING, OK, ONE, ZERO, CommandError, array, error
@@ -79,9 +79,9 @@ def _call(client: Client, version: int, read_only: bool, spoken: int, args: list
     """Run a `redis.call` of a script. It is answered in the script's RESP version `spoken`, not the client's."""
     try:
         found = find(args)
-    except CommandError as refused:
-        if args[0].lower() in COMMANDS and "wrong number" in str(refused):
-            return error("ERR Wrong number of args calling Redis command from script")
+    except WrongArity:
+        return error("ERR Wrong number of args calling Redis command from script")
+    except CommandError:
         return error(f"ERR Unknown Redis command called from script: '{args[0][:128].decode('utf-8', 'replace')}'")
     if found.group not in _GROUPS and found.name not in _OTHERS:
         return error("ERR This Redis command is not allowed from script")
