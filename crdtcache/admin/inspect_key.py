@@ -13,8 +13,6 @@ from crdtcache.runtime.views.replica_conditions import unreachable_regions
 # An adapter deletes a key when its value cannot be stored. If a delete follows such a failure within this time,
 # `inspect` reports the failure and not the delete.
 _DELETED_SOON_MS = 1_000
-#: The words by which `crdtcache get` recognizes a value that a node cannot decode. Earlier releases use them too.
-UNREADABLE = "is here but cannot be read"
 
 
 def sentence(
@@ -70,7 +68,7 @@ def sentence(
     if entry[EXPIRES] and ago >= 0:
         return f"{key!r} is not here: expired {time_text(ago)} ago, written {written(version)}"
     expires = f"expires in {time_text(-ago)}" if entry[EXPIRES] else "never expires"
-    where = f"{UNREADABLE} ({unreadable})" if unreadable else "is here"
+    where = f"is here but cannot be read ({unreadable})" if unreadable else "is here"
     if entry[STATE] == GHOST:
         where = _where_value_is(entry, own=own, evicted=evicted, here=here, largest=largest)
     return f"{key!r} {where}: written {written(version)}, {expires}, {others}, version {version}"
