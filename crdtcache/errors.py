@@ -48,6 +48,15 @@ class ConfigError(CrdtCacheError, ValueError):
     crdtcache.errors.ConfigError: ttl='soon': not a time; ...
     """
 
+    _argument = ""  # the name of the argument of `Node` that has the invalid value
+
+
+def wrong_argument(name: str, text: str) -> ConfigError:
+    """The error for the argument `name` of `Node`. If a variable has set that, `in_variables` names it."""
+    error = ConfigError(text)
+    error._argument = name  # noqa: SLF001
+    return error
+
 
 class ArgumentTypeError(CrdtCacheError, TypeError):
     """Raised when an argument is missing, or of a kind that the call cannot use. Nothing was written.
