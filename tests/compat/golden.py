@@ -2,6 +2,7 @@
 
 `closed` is the folder of a single node that was closed. `killed` is that of a member of a cluster that got its entries
 from a peer and was killed, so it has a write-ahead log. Both have more values than their memory held.
+`partial/` has the folder of a member of 0.2.0 that had given up knowing all keys.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ import shutil
 import sys
 import tempfile
 import time
+from itertools import count
 from pathlib import Path
 
 from sim.engine.releases import archive
@@ -45,6 +47,23 @@ def write(release: str, tree: Path) -> None:
         shutil.make_archive(str(DATA / f"{name}-{release}"), "zip", tree / name)
 
 
+def write_partial(tree: Path) -> None:
+    with running(tree, cluster="golden", clock=WRITTEN_AT) as peer:
+        peers = [peer("node.status()['address']")]
+        limits = {**SETTINGS, "max_bytes": 500_000}
+        with running(tree, peers=peers, path=str(tree / "partial"), clock=WRITTEN_AT, **limits) as member:
+            assert member("node.wait_ready(60, min_peers=1)")
+            member("(node.set('cleared', 1), node.clear()) and None")
+            pages = count()
+            while not member("node.status()['partial']"):
+                member(f"node.update({{f'page:{next(pages)}:{{number}}': 1 for number in range(100)}})")
+                assert member("node.wait_replicated(timeout=60).ok")
+            member("(node.update(kept=1, deleted=2), node.delete('deleted'), node.incr('hits', 3)) and None")
+    shutil.make_archive(str(DATA / "partial/closed-0.2.0"), "zip", tree / "partial")
+
+
 if __name__ == "__main__":
     with tempfile.TemporaryDirectory() as folder:
         write(sys.argv[1], Path(folder).resolve())
+        if sys.argv[1] == "0.2.0":
+            write_partial(Path(folder).resolve())

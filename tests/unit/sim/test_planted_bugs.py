@@ -7,6 +7,8 @@ from pathlib import Path
 import pytest
 
 from sim.bugs import BUGS, planted
+from sim.checks.confirmed import LoggedOut, OneHolder
+from sim.checks.upkeep import FewPulls
 from sim.engine.runs import run
 from sim.scenarios import find
 
@@ -62,6 +64,19 @@ def test_a_planted_bug_fails_a_run_that_passes_without_it(bug):
         failing = next((plan for plan in plans if run(plan).violation), None)
     assert failing is not None, f"search further with `python -m sim canaries {bug}`"
     assert run(failing).violation is None
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("bug", "check"),
+    [("w7-no-reminders", OneHolder), ("w7-no-reminders", LoggedOut), ("c8-each-origin-pulled", FewPulls)],
+)
+def test_a_check_finds_the_fault_for_which_it_was_written(bug, check):
+    """A wait skips the healthy members below a stalled one in a tree. A joiner pulls each former process."""
+    plans = (find(FOUND_IN[bug][0]).draw(seed, None) for seed in range(SEEDS))
+    with planted(bug):
+        violations = (run(plan, [check], until_ms=plan.calm_ms).violation for plan in plans)
+        assert next(filter(None, violations)).invariant == check.name
 
 
 def test_each_planted_bug_is_named_by_a_test():
