@@ -6,11 +6,13 @@ the other, and the miss of one caller must not make the write of the next a fill
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Hashable
 from contextvars import ContextVar
 from typing import Any, Final
 
 from crdtcache.context_variables import assign
+from crdtcache.process.import_hooks import when_imported
 
 
 class Misses(dict[object, dict[Hashable, Any]]):
@@ -65,3 +67,24 @@ def forget_all() -> None:
     while misses is not None:
         misses.clear()
         misses = misses.outer
+
+
+def _follow_celery() -> None:
+    """Let each task of Celery, which must be imported, note its misses as a request does."""
+    signals = sys.modules["celery.signals"]
+    signals.task_prerun.connect(_begin_task)
+    signals.task_postrun.connect(_end_task)
+
+
+def _begin_task(task: Any = None, **_: object) -> None:
+    if task is not None:
+        task.request.crdtcache_misses = misses = Misses()
+        assign(in_context, misses)
+
+
+def _end_task(task: Any = None, **_: object) -> None:
+    if task is not None and (misses := vars(task.request).pop("crdtcache_misses", None)) is not None:
+        misses.end()
+
+
+when_imported("celery.signals", _follow_celery)

@@ -49,6 +49,7 @@ class FinalSessions(NamedTuple):
         """One attempt to store a session. False if it has ended, or if the replica has stopped answering."""
         waiting = self.internals.waiting
         yield from self.internals.lookups.reach(tag_keys(tags), self.wait_policy)
+        self.internals.fills.settle(key)  # a session is never a fill
         set_ = partial(self._before_wait, self.node.set)
         write = Either(set_, self.node.aset, key, data, ttl, tags=tags, if_present=if_present)
         large = waiting.state.ledger.large

@@ -1,0 +1,71 @@
+"""Lets the cache follow a library that the program uses, whichever of the two is imported first.
+
+The cache never imports such a library by itself, because most programs do not use it.
+"""
+
+from __future__ import annotations
+
+import importlib.util
+import logging
+import sys
+from collections.abc import Callable
+from importlib.machinery import ModuleSpec
+from types import ModuleType
+from typing import Any
+
+log = logging.getLogger("crdtcache")
+
+
+class _Finder:
+    """Finds the module `name` as Python would, and has its import end with `follow`."""
+
+    def __init__(self, name: str, follow: Callable[[], object]) -> None:
+        self._name = name
+        self._follow = follow
+        self._is_searching = False
+
+    def find_spec(self, name: str, *_: object) -> ModuleSpec | None:
+        if name != self._name or self._is_searching:
+            return None
+        try:
+            self._is_searching = True
+            spec = importlib.util.find_spec(name)
+        finally:
+            self._is_searching = False
+        if spec is not None and spec.loader is not None:
+            spec.loader = _Loader(spec.loader, self.follow)  # type: ignore[assignment]
+        return spec
+
+    def follow(self) -> None:
+        """An error must not fail the program's own import."""
+        try:
+            self._follow()
+        except Exception as error:  # noqa: BLE001 - it is logged
+            log.warning("the cache cannot follow %s: %r", self._name, error)
+
+
+class _Loader:
+    """Stands in for the loader of a module until that is run."""
+
+    def __init__(self, loader: Any, follow: Callable[[], None]) -> None:
+        self._loader = loader
+        self._follow = follow
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._loader, name)
+
+    def exec_module(self, module: ModuleType) -> None:
+        module.__loader__ = self._loader
+        if module.__spec__ is not None:
+            module.__spec__.loader = self._loader
+        self._loader.exec_module(module)
+        self._follow()
+
+
+def when_imported(name: str, follow: Callable[[], object]) -> None:
+    """Call `follow` as soon as the program has imported the module `name`, which may be now."""
+    finder = _Finder(name, follow)
+    if sys.modules.get(name) is not None:
+        finder.follow()
+    else:
+        sys.meta_path.insert(0, finder)
