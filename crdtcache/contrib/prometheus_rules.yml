@@ -1,6 +1,6 @@
 # Alerts for crdtcache. Add this file to `rule_files`. docs/troubleshooting.md has the cure for each condition.
 #
-# All alerts are for a scraped target, whatever its label `node` is. Up to 0.12.0, each worker has one of its own.
+# All alerts are for a scraped target, whatever its label `node` is.
 groups:
   - name: crdtcache
     rules:

@@ -20,8 +20,7 @@ from pathlib import Path
 from crdtcache.process.platforms import lock_for_file
 from crdtcache.process.socket_folder import check_for_hosts, directory
 
-# The version of the frames on the host's socket. It is part of the file names, so processes of release 0.2.0 (version
-# 1) elect a separate replica.
+# The version of the frames on the host's socket. It is in the file names, so each version elects its own replica.
 FORMAT = 2
 _NAME_BYTES = 1_024
 

@@ -285,7 +285,7 @@ void shared_memory_prefetch(const Table *table, PyObject *key)
     const SharedMemory *shared = (SharedMemory *)table->shared_memory;
     Address address;
     bool is_mapped = writer_of(table) != NULL || (shared != NULL && Py_IS_TYPE(shared, &SharedMemoryReaderType));
-    if (is_mapped && shared->filter != NULL && locate(shared, key, &address)) {
+    if (is_mapped && locate(shared, key, &address)) {
         PREFETCH(address.bucket);
         PREFETCH(&shared->filter->counts[address.counts[0]]);
     }

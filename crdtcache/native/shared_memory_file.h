@@ -5,7 +5,7 @@
  * the slot, reads the copy, and then checks `floor`, as with a seqlock. The fences are those that ARM needs, too.
  *
  * A counting Bloom filter has every key of the table, so a count of zero proves an absence. It lies at the start of the
- * ring, where the writer puts no copies. So the readers of earlier releases find the layout that they know.
+ * ring, where the writer puts no copies.
  */
 #ifndef CRDTCACHE_SHARED_MEMORY_FILE_H
 #define CRDTCACHE_SHARED_MEMORY_FILE_H
@@ -38,7 +38,7 @@ typedef struct {
     uint64_t magic, seed, buckets, capacity;
     Word floor, clock;
     Word tombstone_floor; /* a second floor for tombstones alone */
-    uint64_t filter_size; /* 0 up to release 0.8.0 */
+    uint64_t filter_size;
     Word slots[];
 } Header;
 
@@ -51,8 +51,7 @@ typedef struct {
 
 enum { ASCII, UTF8, BYTES, PACKED, INTEGER, REAL, NOTHING, NO, YES, TOMBSTONE };
 
-/* The key follows, and then the value. A tombstone counts its key as its value, so that readers up to 0.7.0, which
- * would take it for a value, see another key and pass it by. */
+/* The key follows, and then the value. A tombstone counts its key as its value. */
 typedef struct {
     uint64_t stamp, origin, touch, toucher, expires, as_of;
     uint32_t value_size;
@@ -62,7 +61,7 @@ typedef struct {
 typedef struct {
     PyObject_HEAD
     Header *header;
-    Filter *filter; /* NULL if the writer is of an earlier release */
+    Filter *filter;
     size_t mapped;
     uint64_t seed, buckets, capacity;
     /* of the writer */

@@ -147,7 +147,7 @@ static bool find_copy(const SharedMemory *shared, const Address *address, bool w
 static bool find_absence(const SharedMemory *shared, PyObject *key, const Address *address, Entry *entry)
 {
     Filter *filter = shared->filter;
-    if (filter == NULL || key_named(key) != key || (filter->counts[address->counts[0]] && filter->counts[address->counts[1]]))
+    if (key_named(key) != key || (filter->counts[address->counts[0]] && filter->counts[address->counts[1]]))
         return false;
     *entry = (Entry){.as_of = filter->traceless, .state = DEAD};
     return true;
@@ -160,7 +160,7 @@ static bool is_answer(const SharedMemory *shared, const Entry *entry, int64_t no
     if (is_absent && (int64_t)(entry->as_of >> COUNTER_BITS) >= now_ms - shared->max_drift_ms)
         return false; /* the `as_of` of a load would depend on whether that change was of this key */
     if (is_absent || has_expired(entry, now_ms)) {
-        if (shared->filter == NULL || now_ms >= (int64_t)shared->filter->trusted_until_ms)
+        if (now_ms >= (int64_t)shared->filter->trusted_until_ms)
             return false;
     } else if (entry->state == DEAD && entry->expires) {
         return false; /* it has expired by the replica's clock, which may have been set back since */
@@ -236,10 +236,11 @@ static PyObject *reader_new(PyTypeObject *type, PyObject *arguments, PyObject *k
     shared->clock = Py_NewRef(clock);
     shared->max_drift_ms = max_drift_ms;
     bool fits = shared->header->magic == MAGIC && 0 < shared->buckets && shared->buckets <= UINT32_MAX
-                && 0 < shared->capacity && shared->capacity < size && ring_offset(shared->buckets) == size - shared->capacity;
+                && 0 < shared->capacity && shared->capacity < size && ring_offset(shared->buckets) == size - shared->capacity
+                && shared->header->filter_size == filter_size(shared->buckets) && filter_size(shared->buckets) < shared->capacity;
     if (!fits)
         PyErr_SetString(PyExc_ValueError, "the shared memory has the layout of another release");
-    else if (shared->header->filter_size == filter_size(shared->buckets) && filter_size(shared->buckets) < shared->capacity)
+    else
         shared->filter = (Filter *)((char *)shared->header + ring_offset(shared->buckets));
     if (!fits || !(shared->used = PySet_New(NULL)))
         Py_CLEAR(shared);
@@ -248,7 +249,7 @@ static PyObject *reader_new(PyTypeObject *type, PyObject *arguments, PyObject *k
 
 static PyObject *get_small_bytes(SharedMemory *shared, void *unused)
 {
-    return PyLong_FromLong(shared->filter != NULL ? SMALL_BYTES : 0);
+    return PyLong_FromLong(SMALL_BYTES);
 }
 
 PyTypeObject SharedMemoryReaderType = {

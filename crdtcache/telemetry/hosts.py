@@ -94,7 +94,7 @@ def _own_replica(status: _Json, members: Sequence[_Json]) -> _Json | None:
     """The replica of this host, as a member. None for a follower of another host."""
     if not status["partial"]:
         own = {name: status[name] for name in ("name", "region", "origin", "generation")}
-        return {**own, "address": status["advertise"] or status["address"], "release": status.get("release", "")}
+        return {**own, "address": status["advertise"] or status["address"], "release": status["release"]}
     host = status["host"] or {}
     if not status["settings"]["one_copy_per_host"] or status["settings"].get("follow"):
         return None
@@ -255,10 +255,9 @@ def _host(
 
 
 def _add_past(host: HostStatus, replica: _Json, members: Sequence[_Json], now_ms: int) -> None:
-    """Show the uptime of the host's `replica`, and each release that runs there. A node that tells none has ""."""
-    told = [each.get("release") for each in (replica, *members) if each is replica or each["connected"]]
-    releases = {release or "before 0.13" for release in told if release is not None}
-    host["release"] = " and ".join(sorted(releases)) or None
+    """Show the uptime of the host's `replica`, and each release that runs there."""
+    releases = {each.get("release") for each in (replica, *members) if each is replica or each["connected"]}
+    host["release"] = " and ".join(sorted(filter(None, releases))) or None
     host["uptime_ms"] = max(0, now_ms - replica["generation"])
 
 

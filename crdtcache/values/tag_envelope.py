@@ -2,8 +2,7 @@
 
     3 | MessagePack of [value, whether it is packed, [[key of a tag, stamp, origin], ...]]
 
-The envelope is outside of the codec, so each node can check the tags. A release without tags cannot read the format. It
-has a miss, and never shows a value that was invalidated.
+The envelope is outside of the codec, so each node can check the tags.
 """
 
 from __future__ import annotations

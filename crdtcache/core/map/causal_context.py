@@ -151,7 +151,7 @@ class Context:
         Returns False if some are.
 
         The peer reports that its origin wrote nothing between `last` and `now`. So a frontier that has reached `last`
-        can move to `now`. The reported `last` is not recorded, because a partial member of 0.2.0 may have guessed it.
+        can move to `now`.
 
         No frontier is raised above `limit`, which is the local time plus the allowed clock drift.
         """

@@ -13,7 +13,7 @@ after it.
 Decision: a touch by the writer, which all members see. Refused: to touch a tag when it is evicted. A process that
 restarts or is killed evicts nothing.
 
-Decision: another touch, not another merge rule. Peers of earlier releases must come to the same entry.
+Decision: another touch, not another merge rule. All replicas then come to the same entry as for any touch.
 """
 
 from __future__ import annotations

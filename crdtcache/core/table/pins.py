@@ -10,9 +10,7 @@ A node writes pins until they take half of one of its limits (`Budget.admits_pin
 they take three quarters (`Budget.evicts_pins`). The difference is room for nodes that write at the same time, and for
 nodes with somewhat different limits.
 
-Decision: a flag in the stamp. Neither the wire nor the disk changes, and a node of an earlier release reads the value
-and passes the flag on, although it may evict its own copy. Refused: a state of the entry, or an envelope around the
-value. Such a node would show neither, so it would grant a lock that is held.
+Decision: a flag in the stamp. It travels and is saved with each version, and costs no byte.
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@ A BATCH request means exactly what the WRITE requests in it would mean, and coun
 column in a fraction of the time of a loop. Rule: "write" (N2).
 
 Decision: writes are merged when they are sent, and the queue keeps each by itself. So single `set`s in a loop become
-batches too, and a write can still be sent again to an upstream of an earlier release.
+batches too, and a write can still be sent again to the next upstream.
 """
 
 from __future__ import annotations

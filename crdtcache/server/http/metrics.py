@@ -71,7 +71,7 @@ def metrics(status: Mapping[str, Any]) -> Iterator[Metric]:
     for stat, (name, text) in GAUGES.items():
         yield one(name, "gauge", text, stats.get(stat, 0))
     for stat, text in COUNTERS.items():
-        yield one(f"{stat}_total", "counter", text, stats.get(stat, 0))  # a worker may run an older release
+        yield one(f"{stat}_total", "counter", text, stats.get(stat, 0))
 
 
 def exposition(nodes: Sequence[Mapping[str, Any]], of_host: Iterable[Metric] = ()) -> str:

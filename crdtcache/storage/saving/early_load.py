@@ -4,8 +4,8 @@ Otherwise all entries would travel over a link, which costs several times as muc
 copy of the change log, made as a backup makes it, and the value log itself. It then pulls only the latest writes. When
 it gets the folder, it reads the rows that were added since.
 
-Decision: the former replica keeps the folder until it ends. So it needs no knowledge of this, and may be of release
-0.9.0. Refused: to free the folder first. The writes during the load would then be on no disk.
+Decision: the former replica keeps the folder until it ends. So it needs no knowledge of this.
+Refused: to free the folder first. The writes during the load would then be on no disk.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ def folder_in_use(
             with closing(HeldSegments(scratch)) as none:
                 context = copy_entries(folder / ENTRIES, scratch, lambda _: True, none, lambda step, *_: note(step))
             if not (context and decode_accounted(context).origin):
-                raise BadCopy("nothing is saved there, or it is in use by a release up to 0.8.0")
+                raise BadCopy("nothing is saved there, or it has an old format")
             database = files.enter_context(ChangeLogFile(scratch, replica.profile.cluster, fork_lock, writes=False))
         finally:
             shutil.rmtree(scratch, ignore_errors=True)  # the open file stays readable, and a kill leaves nothing

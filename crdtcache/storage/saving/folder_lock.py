@@ -1,6 +1,6 @@
 """The lock that lets only one process use a folder, and tells the others which process that is.
 
-The holder describes itself in the lock file. Releases up to 0.11.0 do not, so only Linux can name such a process.
+The holder describes itself in the lock file.
 """
 
 from __future__ import annotations

@@ -124,13 +124,13 @@ def test_an_earlier_release_does_not_list_the_former_replica_of_its_host():
 
 
 def test_a_healthy_pair_has_six_lines():
-    status = replica(member(2, "10.0.0.2:7000", release="", generation=7_188_000))
+    status = replica(member(2, "10.0.0.2:7000", release="0.14.0", generation=7_188_000))
     status["hosts"] = hosts_of(status, URL, {2: 256_000_000}, now_ms=7_200_000)
     assert list(overview_lines([worker(2), status, worker(3)])) == [
         "shop: ready, 2 of 2 hosts reached",
         "region eu",
         "  eu1  this host, release 0.13.0, up 2 h",
-        "  eu2  connected, lag 2 ms, release before 0.13, up 12 s",
+        "  eu2  connected, lag 2 ms, release 0.14.0, up 12 s",
         "this host: 1,200 keys, 2.4 MB of 256.0 MB, 2 workers, 20 lookups, 90.0 % of them hits",
         "disk: saving in /data",
     ]
@@ -138,12 +138,12 @@ def test_a_healthy_pair_has_six_lines():
 
 def test_a_host_shows_each_release_that_runs_there():
     status = replica(
-        member(2, "10.0.0.1:41234", release=""),
+        member(2, "10.0.0.1:41234", release="0.14.0"),
         member(3, "10.0.0.2:7000", release="0.13.0"),
         member(4, "10.0.0.2:41234", release="0.13.0"),
-        member(5, "10.0.0.2:41235", release="", standing="left"),
+        member(5, "10.0.0.2:41235", release="0.14.0", standing="left"),
     )
-    assert [host["release"] for host in hosts_of(status, URL)] == ["0.13.0 and before 0.13", "0.13.0"]
+    assert [host["release"] for host in hosts_of(status, URL)] == ["0.13.0 and 0.14.0", "0.13.0"]
 
 
 def test_another_memory_limit_is_named():
