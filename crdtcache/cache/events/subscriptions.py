@@ -18,6 +18,7 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager
 from functools import partial
+from itertools import islice
 from types import TracebackType
 from typing import cast
 
@@ -32,6 +33,7 @@ from crdtcache.errors import ArgumentTypeError, ConfigError
 
 _MOST_WAITING = 10_000  # the limit on the events that wait for one handler; beyond it, the oldest are dropped
 _MOST_BYTES = 16_000_000  # the limit on the size of the events in one buffer
+_MOST_BEGINNINGS = 64  # the C code compares each key with each prefix, so Python is faster with more of them
 
 
 class Buffer:
@@ -271,6 +273,7 @@ class Subscriptions:
         self._all: dict[Subscription, None] = {}
         self._forgotten: list[Subscription] = []
         self._count = 0
+        self._with_scope_one: set[Subscription] = set()
 
     def subscribe(
         self, kinds: tuple[str, ...], prefix: Prefix, handler: Handler | None, scope: str = "every"
@@ -300,6 +303,8 @@ class Subscriptions:
                 self._count += 1
                 subscription.number = self._count
                 self._all[subscription] = None
+                if subscription.once:
+                    self._with_scope_one.add(subscription)
                 for kind in subscription.kinds:
                     self._tables.setdefault(kind, _SubscriptionsByPrefix()).add(subscription)
         self._changed()
@@ -310,6 +315,7 @@ class Subscriptions:
         with self._lock:
             if subscription in self._all:
                 del self._all[subscription]
+                self._with_scope_one.discard(subscription)
                 for kind in subscription.kinds:
                     self._tables[kind].remove(subscription)
         self._changed()
@@ -344,24 +350,25 @@ class Subscriptions:
     @property
     def has_scope_one(self) -> bool:
         """Whether there is a subscription with `scope="one"`."""
-        return any(subscription.once for subscription in self._all)
+        return bool(self._with_scope_one)
 
     def needs_every_event(self) -> bool:
         """Whether there is a watch, or a handler whose events no other node would handle in its place."""
         with self._lock:
-            return not all(subscription.once for subscription in self._all)
+            return len(self._all) > len(self._with_scope_one)
 
     def beginnings(self, kind: str) -> tuple[str, ...] | None:
         """The key prefixes that are subscribed to events of `kind`. The C code leaves such keys to Python.
 
-        None if a subscription covers all keys, or has a prefix that is not text.
+        None if a subscription covers all keys, or has a prefix that is not text, or if there are many prefixes.
         """
         table = self._tables.get(kind)
         if table is None:
             return ()
-        prefixes = tuple(prefix for lengths in table.by_prefix.values() for same in lengths.values() for prefix in same)
+        found = (prefix for lengths in table.by_prefix.values() for same in lengths.values() for prefix in same)
+        prefixes = tuple(islice(found, _MOST_BEGINNINGS + 1))
         is_text = not table.to_all and all(prefix.__class__ is str for prefix in prefixes)
-        return cast("tuple[str, ...]", prefixes) if is_text else None
+        return cast("tuple[str, ...]", prefixes) if is_text and len(prefixes) <= _MOST_BEGINNINGS else None
 
     def emit(self, outcomes: Iterable[Outcome]) -> None:
         """Put the events of a replica into the buffers of their subscribers. Callers hold the lock of the node."""

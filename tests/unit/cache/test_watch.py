@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import sys
 import threading
 import weakref
 
@@ -145,3 +146,20 @@ def test_a_task_that_waits_keeps_its_watch(node):
         assert tasks[0]().cancel()
 
     asyncio.run(main())
+
+
+def test_each_of_many_watches_gets_its_event_and_costs_the_same():
+    def calls_for(count):
+        node, calls = Node(listen=None, control=False), []
+        sys.setprofile(lambda *_: calls.append(0))
+        try:
+            watches = [node.watch("set", prefix=f"room:{number}:") for number in range(count)]
+            for number, watch in enumerate(watches):
+                node[f"room:{number}:a"] = 1
+                assert next(iter(watch)).key == f"room:{number}:a"
+                watch.close()
+        finally:
+            sys.setprofile(None)
+        return len(calls)
+
+    assert calls_for(1_000) < 12 * calls_for(100)
