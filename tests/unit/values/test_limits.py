@@ -127,6 +127,18 @@ def test_a_deep_value_is_refused_or_can_be_read(inner, depth, limit):
     assert refusal is None or "too deep" in refusal
 
 
+@pytest.mark.parametrize(
+    "wrap",
+    [lambda v: [v], lambda v: {1: v}, lambda v: deque([v]), lambda v: frozenset([v, 2]), Report],
+    ids=["list", "dict", "deque", "frozenset", "dataclass"],
+)
+def test_the_stated_depth_holds_for_each_container(each_encoder, wrap):
+    value = nested(wrap, 0, 100)
+    assert decode(encode(value, LIMIT)) == value
+    with pytest.raises(EncodeError, match="the limit is 100 levels"):
+        encode(nested(wrap, 0, 1_100), LIMIT)
+
+
 def test_nested_sets_are_packed_in_linear_time():
     value = nested(lambda inner: frozenset([inner]), 0, 100)
     assert decode(encode(value)) == value
