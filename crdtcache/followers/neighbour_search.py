@@ -64,9 +64,9 @@ class NeighbourSearch(PeerSource):
         """The members of the zone, and then those of the region. A worker that has just started knows only seeds."""
         yield from self._members()[:2]
         if not self._connection.upstream_link.was_ready:
-            seeds = sorted(self._resolve(search.failures))
-            allowed = [seed for seed in seeds if not self._settings.exposed or parse(seed, "address").loopback]
-            yield rng.sample(allowed, len(allowed))
+            for seeds in self._resolve(search.failures):
+                allowed = [seed for seed in seeds if not self._settings.exposed or parse(seed, "address").loopback]
+                yield rng.sample(allowed, len(allowed))
 
     def _objection(self, hello: Hello) -> str:
         is_neighbour = hello.region == self._settings.region and hello.name != self._lock.holder()
