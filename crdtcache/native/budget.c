@@ -1,6 +1,8 @@
 /* The memory that a table takes, and its limits: `crdtcache.core.table.budget`, with `crdtcache.core.shares`. */
 #include "parts.h"
 
+#define TAGS_OF_A_VALUE 4
+
 int64_t weight(PyObject *object)
 {
     if (PyUnicode_CheckExact(object)) {
@@ -38,7 +40,12 @@ int64_t budget_live(const Table *table) { return in_groups(table) + PyDict_GET_S
 
 int64_t budget_value_bytes(const Table *table) { return table->bytes_of[LIVE]; }
 
-bool budget_over(const Table *table) { return in_groups(table) > table->maxsize || table->bytes > table->max_bytes; }
+static bool exceeds_maxsize(const Table *table)
+{
+    return in_groups(table) - Py_MIN(table->own_tags, TAGS_OF_A_VALUE * table->maxsize) > table->maxsize;
+}
+
+bool budget_over(const Table *table) { return exceeds_maxsize(table) || table->bytes > table->max_bytes; }
 
 bool budget_evicts_pins(const Table *table)
 {
@@ -59,13 +66,14 @@ bool budget_evicts(const Table *table)
     int64_t most = table->max_bytes;
     int64_t values = budget_value_bytes(table) - table->pin_bytes - Py_MIN(table->session_bytes, most / 4);
     bool has_victim = evictable(table) > budget_sessions(table) || budget_evicts_sessions(table);
-    return in_groups(table) > table->maxsize
+    return exceeds_maxsize(table)
            || (table->bytes > most && ((has_victim && 4 * values > most) || budget_evicts_pins(table)));
 }
 
 bool budget_is_filled(const Table *table, int64_t eighths)
 {
-    return 8 * budget_live(table) >= eighths * table->maxsize || 8 * table->bytes >= eighths * table->max_bytes;
+    int64_t values = budget_live(table) - table->own_tags;
+    return 8 * values >= eighths * table->maxsize || 8 * table->bytes >= eighths * table->max_bytes;
 }
 
 static PyObject *get_bytes(PyObject *self, void *unused) { return PyLong_FromLongLong(TABLE_OF(self)->bytes); }
@@ -73,6 +81,8 @@ static PyObject *get_bytes(PyObject *self, void *unused) { return PyLong_FromLon
 static PyObject *get_overhead(PyObject *self, void *unused) { return PyLong_FromLongLong(TABLE_OF(self)->overhead); }
 
 static PyObject *get_live(PyObject *self, void *unused) { return PyLong_FromLongLong(budget_live(TABLE_OF(self))); }
+
+static PyObject *get_own_tags(PyObject *self, void *unused) { return PyLong_FromLongLong(TABLE_OF(self)->own_tags); }
 
 static PyObject *get_value_bytes(PyObject *self, void *unused)
 {
@@ -132,7 +142,7 @@ PyTypeObject BudgetType = {
     .tp_getset = (PyGetSetDef[]){{"bytes", get_bytes}, {"overhead", get_overhead}, {"live", get_live},
                                  {"value_bytes", get_value_bytes}, {"sizes", get_sizes}, {"pins", get_pins},
                                  {"pin_bytes", get_pin_bytes}, {"sessions", get_sessions},
-                                 {"session_bytes", get_session_bytes}, {NULL}},
+                                 {"session_bytes", get_session_bytes}, {"own_tags", get_own_tags}, {NULL}},
     .tp_methods = (PyMethodDef[]){{"over", over, METH_NOARGS}, {"evicts", evicts, METH_NOARGS},
                                   {"reserve", reserve, METH_O}, {"_set_limits", set_limits, METH_VARARGS}, {NULL}},
 };

@@ -91,7 +91,7 @@ typedef struct {
     /* order.c */
     bool is_sieve, is_exact;
     List groups[GROUPS];
-    int64_t group_size[GROUPS], unused_bytes, pin_bytes, session_bytes, new_values;
+    int64_t group_size[GROUPS], unused_bytes, pin_bytes, session_bytes, new_values, own_tags;
     long long promotions; /* see `Table.promotions` */
     List queues[2];
     int64_t queue_size[2], noted;
@@ -125,6 +125,16 @@ int table_add_types(PyObject *module);
 
 /* Whether `key` has exactly the types and the depth of keys. Only those can be stored. */
 bool is_key(PyObject *key);
+
+/* `crdtcache.core.entry.is_own_tag` */
+static inline bool is_own_tag(PyObject *key)
+{
+    static const char prefix[] = "__tag__:__own__";
+    bool fits = PyUnicode_CheckExact(key) && PyUnicode_GET_LENGTH(key) >= (Py_ssize_t)sizeof prefix - 1;
+    for (Py_ssize_t i = 0; fits && prefix[i]; i++)
+        fits = PyUnicode_READ_CHAR(key, i) == (Py_UCS4)prefix[i];
+    return fits;
+}
 
 /* The accounted bytes of a key or value. */
 int64_t weight(PyObject *object);

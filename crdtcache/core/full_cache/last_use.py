@@ -108,7 +108,7 @@ class LastUse:
         budget = self._table.budget
         if budget.sizes[GHOST]:
             return False
-        if budget.maxsize is not None and budget.maxsize - budget.live < _ROOMY_VALUES:
+        if budget.maxsize is not None and budget.maxsize - budget.values < _ROOMY_VALUES:
             return False
         return budget.max_bytes is None or budget.max_bytes - budget.bytes >= _ROOMY_BYTES
 

@@ -16,6 +16,9 @@ from crdtcache.native import compiled, extension
 INDEX_BYTES: Final = 250
 """The memory that one entry of the Python table takes besides its key and value (`python -m tests.bench memory`)."""
 
+TAGS_OF_A_VALUE: Final = 4
+"""`maxsize` leaves out this many own tags for each value that it admits. Further ones have outlived their values."""
+
 # The extra bytes of an entry by state. A tombstone is also in a queue, and a register has a sum and is in four more
 # dicts.
 _MORE: Final = {LIVE: 0, GHOST: 0, DEAD: 150, LOADING: 0, COUNT: 750}
@@ -57,7 +60,8 @@ def weights(values: Sequence[Value | Key]) -> int:
 class Budget(ABC):
     """Counts the memory of a table, and compares it with the limits.
 
-    `maxsize` limits the number of live values, and `max_bytes` the memory of values and index. None means no limit.
+    `maxsize` limits the number of live values without `own_tags`, and `max_bytes` the memory of values and index.
+    None means no limit.
     `index_bytes` is the memory of a live entry besides its key and value, and `index` has that figure for each state.
 
     `bytes` is the total. It includes `sizes`, the bytes of the entries that are not live, by state, and `overhead`, the
@@ -79,6 +83,16 @@ class Budget(ABC):
     @abstractmethod
     def live(self) -> int:
         """The number of live values. Expired ones count until they are swept."""
+
+    @property
+    @abstractmethod
+    def own_tags(self) -> int:
+        """The number of live values that are tags of cached functions (`entry.is_own_tag`)."""
+
+    @property
+    def values(self) -> int:
+        """The number of live values that users see."""
+        return self.live - self.own_tags
 
     @property
     @abstractmethod
@@ -158,19 +172,19 @@ class Budget(ABC):
 
     def has_room(self, coming: int) -> bool:
         """Whether one more value would fit, besides `coming` others that are on their way."""
-        if self.maxsize is not None and self.live + coming >= self.maxsize:
+        if self.maxsize is not None and self.values + coming >= self.maxsize:
             return False
         return self.max_bytes is None or self.bytes < shares.FULL * self.max_bytes
 
     def fits_all(self, values: Sequence[Value]) -> bool:
         """Whether as many ghosts can get `values` within both limits."""
-        if self.maxsize is not None and self.live + len(values) > self.maxsize:
+        if self.maxsize is not None and self.values + len(values) > self.maxsize:
             return False
         return self.max_bytes is None or self.bytes + weights(values) <= self.max_bytes
 
     def fits(self, value: Value) -> bool:
         """Whether a ghost can get `value` without an eviction."""
-        if self.maxsize is not None and self.live >= self.maxsize:
+        if self.maxsize is not None and self.values >= self.maxsize:
             return False
         size = weight(value) - weight(None)
         if self.max_bytes is None or self.bytes + size <= self.max_bytes:
@@ -179,7 +193,7 @@ class Budget(ABC):
 
     def is_filled(self, share: float = shares.FULL) -> bool:
         """Whether at least `share` of either limit is in use."""
-        limits = (self.live, self.maxsize), (self.bytes, self.max_bytes)
+        limits = (self.values, self.maxsize), (self.bytes, self.max_bytes)
         return any(most is not None and taken >= share * most for taken, most in limits)
 
     def crowded(self) -> bool:
@@ -204,6 +218,7 @@ class PythonBudget(Budget):
     ) -> None:
         super().__init__(maxsize, max_bytes, index_bytes)
         self.groups: tuple[Sized, Sized, Sized] = ((), (), ())
+        self.own_tag_keys: set[Key] = set()
         self._sums = sums
         self._pins = pins
         self._new_sessions = sessions.new
@@ -246,6 +261,15 @@ class PythonBudget(Budget):
         return len(young) + len(old) + len(unused) + self.sessions + len(self._pins) + len(self._sums)
 
     @property
+    def own_tags(self) -> int:
+        return len(self.own_tag_keys)
+
+    def _exceeds_maxsize(self, count: int) -> bool:
+        if self.maxsize is None or count <= self.maxsize:
+            return False
+        return count - min(len(self.own_tag_keys), TAGS_OF_A_VALUE * self.maxsize) > self.maxsize
+
+    @property
     def pins(self) -> int:
         return len(self._pins)
 
@@ -268,7 +292,7 @@ class PythonBudget(Budget):
     def over(self) -> bool:
         young, old, unused = self.groups
         apart = len(self._pins) + len(self._new_sessions) + len(self._used_sessions)
-        if self.maxsize is not None and len(young) + len(old) + len(unused) + apart > self.maxsize:
+        if self._exceeds_maxsize(len(young) + len(old) + len(unused) + apart):
             return True
         return self.max_bytes is not None and self.bytes > self.max_bytes
 
@@ -276,7 +300,7 @@ class PythonBudget(Budget):
         young, old, unused = self.groups
         others = len(young) + len(old) + len(unused)
         live = others + len(self._new_sessions) + len(self._used_sessions)
-        if self.maxsize is not None and live + len(self._pins) > self.maxsize:
+        if self._exceeds_maxsize(live + len(self._pins)):
             return True
         most = self.max_bytes
         if most is None or self.bytes <= most:
