@@ -42,6 +42,9 @@ class Graph(NamedTuple):
 class ObjectNumbers:
     """Numbers the ORM objects of one value as they are met, so that each is stored once and referred to by number."""
 
+    #: It grows whenever an ORM object goes into a key, in any thread.
+    in_keys = 0
+
     def __init__(self) -> None:
         self.objects: list[Any] = []
         self._positions: dict[int, int] = {}
@@ -81,6 +84,8 @@ def position_of(obj: object, reader: str, write: Callable[[list[Any]], object]) 
     table = _written.get()
     if table is False:
         raise NeedsGraph(reader, write)
+    if table is None:
+        ObjectNumbers.in_keys += 1
     return table.position(obj) if isinstance(table, ObjectNumbers) else None
 
 

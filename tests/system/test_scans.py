@@ -1,4 +1,4 @@
-"""A scan covers all keys of the cluster, or raises, also in a process that has just started."""
+"""A clear covers all results of the cluster, or raises, also in a process that has just started."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import asyncio
 import pytest
 import trio
 
-from crdtcache import NoAnswer, Node
+from crdtcache import MISSING, NoAnswer, Node, StateError
 from crdtcache.timeouts import TIMEOUTS
 from tests.waiting import eventually
 
@@ -16,10 +16,16 @@ def prices(node):
     return node.cached(ttl="1h", key="price:{shop}:{item}")(lambda shop, item=0: item)
 
 
+def served(node, count):
+    price = prices(node)
+    return [item for item in range(count) if price.peek("eu", item) is not MISSING]
+
+
 @pytest.fixture
 def service():
     with Node(listen="127.0.0.1:0") as node:
         node.update({f"price:eu:{item}": item for item in range(2_000)})
+        assert len(served(node, 2_000)) == 2_000
         yield node
 
 
@@ -51,22 +57,22 @@ JOBS = {
 
 @pytest.mark.parametrize("follow", [False, True])
 @pytest.mark.parametrize("run", JOBS.values(), ids=JOBS)
-def test_a_job_deletes_every_result(service, run, follow):
+def test_a_job_ends_every_result(service, run, follow):
     job = Node([service.status()["address"]], listen=None, follow=follow)
     try:
         run(job)
     finally:
         job.close()
-    eventually(lambda: len(service) == 0)
+    eventually(lambda: not served(service, 2_000))
 
 
-def test_a_job_deletes_the_results_on_its_disk(tmp_path):
+def test_a_job_ends_the_results_on_its_disk(tmp_path):
     with Node(listen=None, path=tmp_path) as former:
         former.update({f"price:eu:{item}": item for item in range(5_000)})
     with Node(listen=None, path=tmp_path) as job:
         prices(job).cache_clear()
         assert job.wait_ready(60)
-        assert len(job) == 0
+        assert not served(job, 5_000)
 
 
 def test_a_scan_that_would_block_its_own_network_raises_at_once():
@@ -82,12 +88,12 @@ def short_timeouts(monkeypatch):
 
 @pytest.mark.usefixtures("short_timeouts")
 @pytest.mark.parametrize("follow", [False, True])
-def test_without_a_member_it_deletes_what_it_knows_and_raises(follow):
+def test_without_a_member_it_ends_what_it_knows_and_raises(follow):
     with Node(list, listen=None, follow=follow, close_timeout=0.01, insecure=True) as job:
         job["price:eu:1"] = 1
         with pytest.raises(NoAnswer, match="only the keys"):
             prices(job).cache_clear()
-        assert "price:eu:1" not in job
+        assert not served(job, 2)
 
 
 @pytest.mark.parametrize("options", [{}, {"follow": True}, {"thread": False}])
@@ -96,7 +102,7 @@ def test_a_node_that_was_never_started_clears_its_own_copy_and_warns(options, ca
     node["price:eu:1"] = 1
     prices(node).cache_clear()
     assert "never started" in caplog.text
-    assert "price:eu:1" not in node
+    assert not served(node, 2)
     assert node.status()["state"] == "new"
 
 
@@ -105,5 +111,5 @@ def test_a_refused_node_does_not_wait_for_keys(service, follow, monkeypatch):
     monkeypatch.setattr(TIMEOUTS, "scan_join_s", 3_600)
     monkeypatch.setattr(TIMEOUTS, "scan_outage_s", 3_600)
     job = Node([service.status()["address"]], listen=None, follow=follow, cluster="another")
-    with job, pytest.raises(NoAnswer, match="refused"):
+    with job, pytest.raises((NoAnswer, StateError), match="refused"):
         prices(job).cache_clear()

@@ -16,8 +16,8 @@ first needed.
 
 Decision: the whole source file, not the code of the function alone. Two services often have the same text in
 `get_item`, and different data behind it. The price: a release that changes the file begins with an empty cache of its
-functions, and `invalidate()` does not reach results of the release before. `key=` shares results between releases and
-services.
+functions. An invalidation still reaches the results of all releases (`releases`). `key=` shares results between
+releases and services.
 """
 
 from __future__ import annotations
@@ -68,6 +68,8 @@ class _Parts(NamedTuple):
     functions: list[object]
     # The parts that are equal in every process of the service. The digest is made from them.
     fixed: list[object]
+    # The positions in `fixed` of the parts that an edit of the source file changes.
+    places: list[int]
     # The code objects. They are new after a reload, which tells a redefinition from a second function.
     codes: list[CodeType]
     others: list[tuple[str, object]]  # variables with values that can change or have no encoding
@@ -75,7 +77,7 @@ class _Parts(NamedTuple):
 
 
 def _parts_of(function: Any, ignore: Collection[str]) -> _Parts:
-    parts = _Parts([], [], [], [], [])
+    parts = _Parts([], [], [], [], [], [])
     _add_function(parts, function, ignore)
     return parts
 
@@ -101,7 +103,10 @@ def _add_function(parts: _Parts, function: Any, ignore: Collection[str]) -> None
     code = getattr(function, "__code__", None)
     if isinstance(code, CodeType):
         parts.codes.append(code)
-        parts.fixed.extend([plain_name(function), *source_place(function, code)])
+        parts.fixed.append(plain_name(function))
+        for each in source_place(function, code):
+            parts.places.append(len(parts.fixed))
+            parts.fixed.append(each)
     else:
         parts.fixed.append(plain_name(function))
     for name, value in _outside(function):
@@ -177,6 +182,13 @@ def function_name(function: Any, ignore: Collection[str]) -> str:
     if parts.others:
         raise EncodeError(f"{plain_name(function)} uses {parts.others[0][0]}, which cannot be part of a key")
     return _named(function, parts)
+
+
+def family_name(function: Any, ignore: Collection[str]) -> str:
+    """As the name of `function` in keys, but equal in all releases of its file."""
+    parts = _parts_of(function, ignore)
+    lasting = [each for position, each in enumerate(parts.fixed) if position not in parts.places]
+    return _named(function, parts._replace(fixed=lasting))
 
 
 def _named(function: Any, parts: _Parts) -> str:

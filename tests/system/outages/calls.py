@@ -297,8 +297,8 @@ _VARIANTS = [
 NO_CALLS = {
     "Node": "add_tags cached cached_many counter deferred disabled from_env from_url lock namespace web_app",
     "Namespace": "counter lock key",
-    **dict.fromkeys(("cached", "async cached"), "args func key key_of keywords rule tags_of"),
-    "cached_many": "args func ids is_async key key_of keywords rule tags_of",
+    **dict.fromkeys(("cached", "async cached"), "args func key key_of keywords rule"),
+    "cached_many": "args func ids is_async key key_of keywords rule",
     "Django": "get_backend_timeout lock make_and_validate_key make_key node validate_key",
     "Django lock": "do_release extend reacquire release",  # they raise at once unless the lock is held
     "Flask": "factory node",

@@ -41,7 +41,7 @@ def test_a_page_makes_one_query_when_cold_and_none_when_warm():
 
 def test_the_results_are_shared_with_a_cached_function_and_its_writers():
     users = Users(tags=["name:{}"])
-    one = users.cache.cached(key="user:{user_id}", ttl=60)(lambda user_id: "alone")
+    one = users.cache.cached(key="user:{user_id}", ttl=60, tags=["name:{user_id}"])(lambda user_id: "alone")
     one(1)
     assert (users.load([1, 2, 3, 4, 5, 6]), one(2))[1] == "user 2"
     users.cache.invalidate_tags("name:2")

@@ -155,7 +155,7 @@ def test_long_arguments_make_short_keys(node):
     assert f.key("x" * 5_000) != f.key("x" * 5_001)
     assert len(str(f.key("x" * 5_000))) < 400
     f.cache_clear()
-    assert len(node) == 0
+    assert list(node) == []
 
 
 def test_ignored_parameters(node, runs):
@@ -233,8 +233,9 @@ def test_key_functions(node, runs):
     assert runs == [1]
     assert f.key(User(1, [])) == (("user", 1), "@1")
     assert f.cache_info().currsize == 1
-    with pytest.raises(TypeError, match="invalidate"):
-        f.cache_clear()
+    f.cache_clear()
+    f(User(1, []))
+    assert runs == [1, 1]
 
 
 @pytest.mark.parametrize(

@@ -427,8 +427,10 @@ def test_a_default_that_the_writer_lacks_stands_for_all_values(node, key, user):
     assert [profile.peek(10, language) for language in languages[:3]] == ["old"] * 3
 
 
-def test_variants_of_a_key_function_cannot_be_found(node):
+def test_a_default_that_the_writer_lacks_stands_for_all_values_with_a_key_function(node):
     profile = node.cached(key=lambda user, language="en": (user, language))(lambda user, language="en": "old")
-    with pytest.warns(UserWarning, match="only the result for the default of language") as caught:
-        node.invalidates(profile)(lambda user: None)
-    assert caught[0].filename == __file__
+    calls = [(1, "en"), (1, "de"), (2, "de")]
+    for call in calls:
+        profile(*call)
+    node.invalidates(profile)(lambda user: None)(1)
+    assert [profile.peek(*call) for call in calls] == [MISSING, MISSING, "old"]

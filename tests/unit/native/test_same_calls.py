@@ -84,7 +84,9 @@ class Side:
         for function in self.functions:
             function._loader.pace = AlwaysQuick()
         if not native:
-            self.node._loads.fast_path = SimpleNamespace(least_as_of=0, put_loaded=lambda *_: MISSING)
+            self.node._loads.fast_path = SimpleNamespace(
+                least_as_of=0, put_loaded=lambda *_: MISSING, has_first_tag=lambda *_: False
+            )
             self._began, self.state.replica.batches.began = self.state.replica.batches.began, self.began
 
     def load(self, number, value, meanwhile):
@@ -244,7 +246,10 @@ def test_the_same_with_cached_functions(seed, monkeypatch):
 
 def test_uncontended_misses_are_stored_in_c():
     node, batches = Node(listen=None), []
-    replica, square = assembly_of(node).state.replica, node.cached(ttl="1h")(lambda number: [number**2])
+    replica, square = (
+        assembly_of(node).state.replica,
+        node.cached(ttl="1h", key="square:{number}")(lambda number: [number**2]),
+    )
     square._loader.pace = AlwaysQuick()
     flush = replica.batches.flush
     replica.batches.flush = lambda batch: (batches.append(len(batch.loads)), flush(batch))

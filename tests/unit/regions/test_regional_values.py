@@ -359,7 +359,8 @@ def test_a_save_does_not_bring_an_invalidated_value_back(world):
 
 def test_a_save_invalidates_the_results_that_were_built_from_the_former_value():
     node = Node(region="eu")
-    carts, profile = node.namespace("user", regional=True), profile_of(node, [])
+    carts = node.namespace("user", regional=True)
+    profile = node.cached(key="user:{number}", regional=True)(lambda number: "loaded")
     page = node.cached(key="page", regional=True)(lambda: [profile(1)])
     for value in "abc":
         carts["1"] = value

@@ -1,0 +1,161 @@
+"""Names the tags that a cached function gives to its results by itself, so that one write can end many of them.
+
+=============  ===================================================  =========================================
+the tag of     is given to                                          is invalidated by
+=============  ===================================================  =========================================
+the function   each result                                          `cache_clear`
+a call         a result with `version=` or without `key=`           each invalidation of its key (`releases`)
+a group        a result for an optional argument                    `invalidates` without that parameter
+some rows      a result for ORM objects, which have many keys       each invalidation with these objects
+the form       each result, if it may have declared tags or groups  nothing
+=============  ===================================================  =========================================
+
+No name but that of the form depends on the release. The form stands for the way in which the tags were chosen. A hit
+only checks that the first tag of its value is the expected one, and so need not make the tags of its call. Any other
+value comes from `set` or from another release, and `Source.may_have_missed` decides on it.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Hashable, Mapping
+from inspect import Parameter
+from typing import Any, Final, NamedTuple
+
+import xxhash
+
+from crdtcache.cache.arguments import ArgumentConverter
+from crdtcache.loading.keys.call_keys import Call, KeyOf, Tags, by_name, listed, tag_maker
+from crdtcache.loading.keys.function_names import plain_name
+from crdtcache.loading.keys.releases import OWN, call_name, call_tag
+from crdtcache.loading.keys.source_places import source_place
+from crdtcache.values.libraries import loaded
+from crdtcache.values.second_attempt import unless_failing
+
+FORM: Final = f"{OWN}form:"
+GROUP: Final = f"{OWN}group:"
+
+_FIELD: Final = re.compile(r"\{[^{}]*\}")
+
+
+class Names(NamedTuple):
+    """The own tags of one function that do not depend on a call."""
+
+    of_function: str
+    #: No result has this tag, so no load creates it. Its entry tells the time of the last `cache_clear`.
+    of_last_clear: str
+    #: The tags with which those of each result begin.
+    fixed: list[str]
+    #: The stored keys of the first of them, of `of_function`, and of `of_last_clear`.
+    first_key: str
+    function_key: str
+    last_clear_key: str
+
+
+class OwnTags:
+    """Makes all tags for the results of one cached function: its own ones, and the declared `tags`."""
+
+    def __init__(self, converter: ArgumentConverter, function: Any, key_of: KeyOf, tags: Tags) -> None:
+        self._converter = converter
+        self._key_of = key_of
+        self._tags = tags if callable(tags) else listed(tags)
+        self.declared = tag_maker(function, self._tags)
+        #: The optional parameters that may be a part of the key.
+        self._optional = [
+            each
+            for each in key_of.signature.parameters.values()
+            if each.default is not each.empty or _is_variadic(each)
+            if key_of.depends_on(each.name)
+        ]
+        self._is_of_one_release = key_of.by_arguments or bool(key_of.version)
+        #: Whether some tags cannot be told from the key of a call.
+        self.needs_arguments = bool(self.declared or self._optional or key_of.by_arguments)
+        #: Whether all results have the same tags.
+        self.is_uniform = not (self.needs_arguments or self._is_of_one_release)
+        self._names: Names | None = None
+
+    def names(self) -> Names:
+        """The tags of the whole function. They are made late, because its name may not be final (`KeyOf.later`)."""
+        if self._names is not None:
+            return self._names
+        key_of = self._key_of
+        family = _FIELD.sub("{}", key_of.template) or key_of.family
+        fixed = [f"{OWN}all:{family}"]
+        if self.declared or self._optional:
+            fixed.insert(0, FORM + xxhash.xxh3_64_hexdigest(ascii((family, self._form())).encode()))
+        of_last_clear = f"{OWN}cleared:{family}"
+        keys = self._converter.tag_keys([*fixed, of_last_clear])
+        names = Names(fixed[-1], of_last_clear, fixed, keys[0], keys[-2], keys[-1])
+        self._names = None if key_of.later else names
+        return names
+
+    def _form(self) -> object:
+        """What decides the tags of a call. `cached` and `cached_many` may name the same parameter differently."""
+        tags, optional = self._tags, [each.name for each in self._optional]
+        if callable(tags):
+            code = getattr(tags, "__code__", None)
+            return optional, plain_name(tags), code and source_place(tags, code)
+        places = {field: f"{{{number}}}" for number, field in enumerate(_FIELD.findall(self._key_of.template))}
+        return optional, [_FIELD.sub(lambda field: places.get(field[0], field[0]), each) for each in tags]
+
+    def of_key(self, key: Hashable) -> list[str]:
+        """The tags that the result under `key` has, whatever its arguments are. Do not change the list."""
+        fixed = (self._names or self.names()).fixed
+        return [*fixed, call_tag(key)] if self._is_of_one_release else fixed
+
+    def of_call(self, key: Hashable, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> list[str]:
+        """All tags of the result of a call, which has this `key`. Do not change the list."""
+        tags = self.of_key(key)
+        if not self.needs_arguments:
+            return tags
+        call = (args, kwargs)
+        if self.declared:
+            tags = [*tags, *self.declared(args, kwargs)]
+        if self._optional and self._has_options(call):
+            tags = [*tags, self.of_group(call)]
+        return [*tags, self.of_rows(call)] if self._key_of.has_met_rows and self._key_of.rows(call) else tags
+
+    def _has_options(self, call: Call) -> bool:
+        """Whether `call` may have another key than the call with all defaults, which `invalidates` deletes itself."""
+        bound = self._key_of.bound(*call)
+        return any(
+            bound[each.name] if _is_variadic(each) else bound[each.name] is not each.default for each in self._optional
+        )
+
+    def of_group(self, call: Call) -> str:
+        """The tag of the calls that differ from `call` only in optional arguments."""
+        return f"{GROUP}{self._name_of(self.with_defaults(call))}"
+
+    def of_rows(self, call: Call) -> str:
+        """The tag of the calls that differ from `call` only in the state of its ORM objects."""
+        return f"{GROUP}rows:{self._name_of(call)}"
+
+    def with_defaults(self, call: Call) -> Call:
+        """`call` without its optional arguments."""
+        optional = {each.name for each in self._optional}
+        return by_name(self._key_of, {n: each for n, each in self._key_of.bound(*call).items() if n not in optional})
+
+    def _name_of(self, call: Call) -> str:
+        """Text that stands for `call`. If it has no key, as for a default without an encoding, all calls share one."""
+        key_of = self._key_of
+        key = unless_failing(key_of, *call)
+        if (key is None or key_of.has_met_rows) and (rows := key_of.rows(call)):
+            bound = key_of.bound(*call)
+            named = {name: _row_of(bound[name]) for name in rows if not _is_variadic(key_of.signature.parameters[name])}
+            if len(named) < len(rows):
+                return self.names().of_function
+            key = unless_failing(key_of, *by_name(key_of, bound | named))
+        return self.names().of_function if key is None else call_name(key)
+
+
+def _is_variadic(parameter: Parameter) -> bool:
+    return parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD)
+
+
+def _row_of(argument: object) -> str:
+    """The class and primary key of an ORM object, without a query. "" for an argument that only contains some."""
+    state = loaded("sqlalchemy").inspect(argument, raiseerr=False)
+    if not hasattr(state, "mapper") or isinstance(argument, type):
+        return ""
+    kind, primary_key = (state.key or state.mapper.identity_key_from_instance(argument))[:2]
+    return f"{plain_name(kind)}{primary_key!r}"

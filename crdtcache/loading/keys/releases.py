@@ -1,0 +1,100 @@
+r"""Tells what the keys of one call have in common in all releases of a service.
+
+A key is bound to one release by a `version=`, or by the hash of the source file of a function without `key=`. Such a
+result has the tag of its call, whose name has neither. Each invalidation of a key also invalidates that tag.
+
+>>> call_tag("role:42\x1f@1") == call_tag("role:42\x1f@2") == call_tag("role:42")
+True
+
+A result with `key=` and without a version needs no tag, because all releases can tell its key (`unversioned`).
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Hashable
+from typing import Any, Final, NamedTuple
+
+from crdtcache.core.entry import OWN_TAG
+from crdtcache.core.map.internal_keys import TAG
+from crdtcache.core.wire.regional import key_region, plain_key_of
+from crdtcache.values.subclasses import plain_key
+
+OWN: Final = OWN_TAG.removeprefix(TAG)
+"""The beginning of the name of each tag that a cached function gives to its results by itself."""
+
+CALL: Final = f"{OWN}call:"
+
+_VERSION: Final = re.compile(r"@-?[0-9]+")
+_MOST_FAMILIES: Final = 10_000
+
+
+class Family(NamedTuple):
+    """What all releases of a function without `key=` have in common."""
+
+    name: str
+    #: For each item of a key after the first, the item of its parameter's default, or None.
+    defaults: tuple[object, ...]
+
+
+families: Final[dict[str, Family]] = {}
+"""The family of each function without `key=`, by the first item of its keys."""
+
+
+def note_family(first: str, family: Family) -> None:
+    """Add to `families`. A program may make closures without end, so the earliest may have to be noted again."""
+    if len(families) >= _MOST_FAMILIES:
+        families.pop(next(iter(families)), None)
+    families[first] = family
+
+
+def unversioned(key: Any) -> Hashable:
+    """The key of the same call without `version=`. It is `key` itself if that has no version, or no `key=` made it."""
+    if isinstance(key, str):
+        base, delimiter, version = key.rpartition("\x1f")
+        return base if delimiter and _VERSION.fullmatch(version) else key
+    if key_region(key) is not None:
+        plain = plain_key_of(key)
+        return key if (bare := unversioned(plain)) is plain else bare
+    is_pair = key.__class__ is tuple and len(key) == 2 and key[1].__class__ is str
+    if is_pair and _VERSION.fullmatch(key[1]) and _family_of(key) is None:
+        key = key[0]
+    return key  # type: ignore[no-any-return]
+
+
+def is_of_one_release(key: Any) -> bool:
+    """Whether the result under `key` has the tag of its call."""
+    return unversioned(key) is not key or _family_of(_plain(key)) is not None
+
+
+def call_tag(key: Any) -> str:
+    """The tag that the results of the call with this key have in all releases."""
+    return CALL + call_name(key)
+
+
+def call_name(key: Any) -> str:
+    """Text that stands for the call with this key in all releases.
+
+    Final arguments that equal their defaults are left out, because another release may lack those parameters.
+    """
+    key = _plain(key)
+    if (family := _family_of(key)) is None:
+        base = unversioned(key)
+        base = base if base.__class__ is str else plain_key(base)
+        return base if isinstance(base, str) else repr(base)
+    end = len(key)
+    while 1 < end <= len(family.defaults) + 1 and _is_same(key[end - 1], family.defaults[end - 2]):
+        end -= 1
+    return f"{family.name}{key[1:end]!r}"
+
+
+def _is_same(item: object, default: object) -> bool:
+    return default is not None and repr(item) == repr(default)  # `python -bb` forbids comparing text with bytes
+
+
+def _plain(key: Any) -> Any:
+    return key if key_region(key) is None else plain_key_of(key)
+
+
+def _family_of(key: Any) -> Family | None:
+    return families.get(key[0]) if key.__class__ is tuple and key and key[0].__class__ is str else None
