@@ -252,6 +252,8 @@ def msetnx(client: Client, args: list[bytes]) -> bytes:
 
 # ---- parts of values ------------------------------------------------------------------------------------------------
 
+_MOST_CHANGED_BYTES = 1 << 20
+
 
 @command("strlen", 2, "readonly fast", ONE_KEY, since="2.2.0")
 def strlen(client: Client, args: list[bytes]) -> bytes:
@@ -262,7 +264,9 @@ def strlen(client: Client, args: list[bytes]) -> bytes:
 @command("append", 3, "write denyoom fast", ONE_KEY, since="2.0.0")
 def append(client: Client, args: list[bytes]) -> bytes:
     """Appends to a value, and returns its new length."""
-    return _changed(client, args[1], (client.keyspace.get(args[1]) or b"") + args[2])
+    old = client.keyspace.get(args[1]) or b""
+    _check_change(old, len(old) + len(args[2]))
+    return _changed(client, args[1], old + args[2])
 
 
 @command("setrange", 4, "write denyoom", ONE_KEY, since="2.2.0")
@@ -275,7 +279,16 @@ def setrange(client: Client, args: list[bytes]) -> bytes:
     if not part:
         return number(len(old))
     client.keyspace.check_size(start + len(part))
+    _check_change(old, start + len(part))
     return _changed(client, args[1], old[:start].ljust(start, b"\0") + part + old[start + len(part) :])
+
+
+def _check_change(old: bytes, end: int) -> None:
+    """Refuse to change a part of a long value. Each change copies the whole value, and sends it to all nodes."""
+    if old and max(len(old), end) > _MOST_CHANGED_BYTES:
+        raise CommandError(
+            f"ERR APPEND and SETRANGE have a limit of {_MOST_CHANGED_BYTES} bytes for the value: use SET, or more keys"
+        )
 
 
 def _changed(client: Client, name: bytes, value: bytes) -> bytes:

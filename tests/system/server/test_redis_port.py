@@ -29,6 +29,15 @@ from tests.waiting import eventually
 
 
 class TestValues:
+    def test_parts_of_a_value_change_only_up_to_the_limit(self):
+        with door() as (_, port), Peer(port) as client:
+            assert client.ask("APPEND", "log", b"x" * (2**20 - 1)) == 2**20 - 1
+            assert client.ask("APPEND", "log", b"y") == 2**20
+            assert "limit of 1048576 bytes" in str(client.ask("APPEND", "log", b"z"))
+            assert "limit of 1048576 bytes" in str(client.ask("SETRANGE", "log", 2**20, b"z"))
+            assert client.ask("SETRANGE", "log", 0, b"a") == 2**20
+            assert client.ask("GET", "log") == b"a" + b"x" * (2**20 - 2) + b"y"
+
     def test_what_python_wrote_is_read_by_redis_clients(self):
         with door() as (cache, port), Peer(port) as client:
             cache.update(text="Grüße", raw=b"\xff\x00", number=42, flag=True, date=dt.date(2026, 1, 1))
