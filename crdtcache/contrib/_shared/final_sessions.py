@@ -18,6 +18,7 @@ from crdtcache.cache.tags import tag_keys
 from crdtcache.cache.waiting_reads import WaitPolicy
 from crdtcache.config.times_and_sizes import Seconds
 from crdtcache.contrib._shared.internals import Internals
+from crdtcache.process import noted_misses
 from crdtcache.process.steps import StepsTo
 
 T = TypeVar("T")
@@ -40,6 +41,7 @@ class FinalSessions(NamedTuple):
 
     def begin(self, key: str, data: object, ttl: Seconds | None, more_tags: Sequence[str] = ()) -> StepsTo[None]:
         """Store a new session."""
+        noted_misses.take(self.node, key)  # so that it is no fill, which may be dropped or held back
         for _ in range(ATTEMPTS):
             if (yield from self.store(key, data, ttl, [key, *more_tags], if_present=False)):
                 return
@@ -48,7 +50,8 @@ class FinalSessions(NamedTuple):
     def store(self, key: str, data: object, ttl: Seconds | None, tags: list[str], *, if_present: bool) -> StepsTo[bool]:
         """One attempt to store a session. False if it has ended, or if the replica has stopped answering."""
         waiting = self.internals.waiting
-        yield from self.internals.lookups.reach(tag_keys(tags), self.wait_policy)
+        reach = self.internals.lookups.reach
+        yield from reach((), self.wait_policy)
         self.internals.fills.settle(key)  # a session is never a fill
         set_ = partial(self._before_wait, self.node.set)
         write = Either(set_, self.node.aset, key, data, ttl, tags=tags, if_present=if_present)
@@ -56,6 +59,7 @@ class FinalSessions(NamedTuple):
         try:
             yield write
             if write.result is None:
+                yield from reach([key, *tag_keys(tags)], self.wait_policy)  # a first attempt rarely needs to ask
                 return self.internals.is_disabled
             self._before_wait(self.internals.flag_session, key)
             yield from self._confirm(waiting.skips_since(large))

@@ -134,7 +134,6 @@ class SessionAdapter(Adapter):
     def _save_session(self, key: str, session: Any, ttl: float | None, *, has_row: bool) -> StepsTo[bool]:
         final = self._final()
         for _ in range(ATTEMPTS):
-            yield from final.internals.lookups.reach([key], final.wait_policy)
             if (yield from final.store(key, session, ttl, [key], if_present=True)):
                 return True
             if has_row:  # the former row may be evicted, or on its way from another process
