@@ -1,8 +1,13 @@
-"""Handlers that use Flask-Caching."""
+"""Handlers that use Flask-Caching and Flask-Session."""
 
 from __future__ import annotations
 
+import time
+from contextlib import contextmanager
+
+from flask import Request, Response
 from flask_caching import Cache
+from flask_session.cachelib import CacheLibSessionInterface
 
 WRITES = READS = ("one", "many")
 
@@ -30,6 +35,40 @@ def delete(service, key, how):
         service.flask_cache().delete_many("other", key)
     else:
         service.flask_cache().delete(key)
+
+
+@contextmanager
+def _session(service, session_id):
+    """The session, which is opened and saved as by a request of Flask."""
+    app = service.apps.flask
+    interface = CacheLibSessionInterface(client=service.flask_cache().cache)
+    session = interface.open_session(app, Request({"HTTP_COOKIE": f"session={session_id}"}))
+    yield session
+    interface.save_session(app, session, Response())
+
+
+def log_in(service, user):
+    with _session(service, "") as session:
+        session["cart"] = 0
+    service.world.cookies[user] = session.sid
+
+
+def visit(service, user):
+    with _session(service, service.world.cookies[user]) as session:
+        return session.get("cart")
+
+
+def save(service, user, cart, takes):
+    with _session(service, service.world.cookies[user]) as session:
+        if "cart" not in session:
+            return False
+        time.sleep(takes)
+        session["cart"] = cart
+    return True
+
+
+def log_out(service, user, everywhere):
+    service.flask_cache().delete(f"session:{service.world.cookies[user]}")
 
 
 def redeem(service, key):

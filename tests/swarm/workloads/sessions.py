@@ -9,6 +9,7 @@ from tests.swarm.history import Check, answered, named
 from tests.swarm.promises import SPREAD_S
 
 NEED_A_COOKIE = ("visit", "save", "log_out")
+_TTLS = {"django": 1_209_600, "adjango": 1_209_600, "flask": 2_678_400}  # the defaults of the frameworks
 
 
 def requests(clients):
@@ -53,19 +54,20 @@ def checks(calls, promises):
                 yield from _of_a_hit(visit, writes[visit.result], own, promises)
             for log_out in named(own, "log_out"):
                 is_known = promises.must_see(visit, log_out) or promises.must_see_or_miss(visit, log_out)
-                if is_known and _is_final(log_out, writes, promises):
+                if is_known and _is_final(log_out, log_in, promises):
                     yield Check("a log-out is final", visit.result is None, (log_out, visit))
             if _is_live(visit, log_in, own, promises) and not promises.may_have_dropped_a_folder(visit):
                 yield Check("a user stays logged in", visit.result is not None, (log_in, visit))
 
 
 def _clears(call, log_in, promises):
-    is_excluded = promises.set_up.session_alias and call.entry_point == log_in.entry_point == "django"
-    return call.name == "clear" and not is_excluded
+    if call.name == "clear" and call.entry_point == "django":
+        return log_in.entry_point.endswith("django") and not promises.set_up.session_alias
+    return call.name == "clear"
 
 
 def _ttl(visit, promises):
-    return 1_209_600 if visit.entry_point == "django" else promises.set_up.session_ttl
+    return _TTLS.get(visit.entry_point, promises.set_up.session_ttl)
 
 
 def _of_a_hit(visit, source, own, promises):
@@ -77,16 +79,8 @@ def _of_a_hit(visit, source, own, promises):
         yield Check("an idle session ends", False, (last, visit))
 
 
-def _is_final(log_out, writes, promises):
-    if not (promises.is_later(log_out, writes[0]) or promises.must_see(log_out, writes[0])):
-        return False
-    # Django's log-out wins only over the saves of the connected processes of its region.
-    return log_out.entry_point != "django" or all(
-        promises.is_later(log_out, save)
-        or promises.must_see(save, log_out)
-        or promises.neighbours(save, log_out, min(save.began, log_out.began), max(save.ended, log_out.ended))
-        for save in named(writes.values(), "save")
-    )
+def _is_final(log_out, log_in, promises):
+    return promises.is_later(log_out, log_in) or promises.must_see(log_out, log_in)
 
 
 def _is_live(visit, log_in, own, promises):
