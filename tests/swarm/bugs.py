@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from typing import NamedTuple
 
 import pytest
@@ -38,9 +39,17 @@ def _delete_the_lock(entry, grant):
     return True
 
 
-def _delete_known_keys(node, excluded, own_key):
-    prefixes = tuple(f"{name}:" for name in excluded)
-    node.delete_many([key for key in list(node) if not str(key).startswith(prefixes)])
+def _delete_known_keys(adapter, beginning):
+    adapter._delete_found(beginning, bool)
+
+
+def _store_a_session_anew(adapter, key, session, ttl, **_):
+    yield from adapter._final().begin(key, session, ttl)
+    return True
+
+
+def _delete_without_the_tag(adapter, keys, others=()):
+    return adapter._final().remove(partial(adapter._first_use.node().delete_many, keys), keys)
 
 
 def _trust_any_link(arrival, state, link, *_, **__):
@@ -90,10 +99,22 @@ BUGS = {
         ("a lock outlasts that of another region",),
     ),
     "load-survives-clear": Bug(
-        "crdtcache.contrib.django.clear_outside",
+        "crdtcache.contrib.adapter.Adapter._clear_beginning",
         _delete_known_keys,
         ("a clear beats an older load", "the later write wins"),
-        suited.clears_beside_an_alias,
+        suited.clears_by_django,
+    ),
+    "flask-stores-ended-session": Bug(
+        "crdtcache.contrib.flask.CrdtCache._set_session",
+        _store_a_session_anew,
+        ("a log-out is final", "the next request sees a save"),
+        suited.saves_and_logs_out("flask"),
+    ),
+    "django-log-out-leaves-tag": Bug(
+        "crdtcache.contrib.django.CrdtCache._end_sessions",
+        _delete_without_the_tag,
+        ("a log-out is final",),
+        suited.saves_and_logs_out("django"),
     ),
     "dogpile-stores-invalidated-load": Bug(
         "crdtcache.contrib.dogpile._Loads.began",

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from tests.swarm.plan import Fault, Plan, Request
 
 
@@ -24,8 +26,19 @@ def outlives_a_lock(plan: Plan) -> bool:
     return not _calls(plan, "clear") and sum(takes > ttl and not renew for _, ttl, renew, _, takes in holds) > 2
 
 
-def clears_beside_an_alias(plan: Plan) -> bool:
-    return plan.set_up.session_alias and _calls(plan, "clear")
+def clears_by_django(plan: Plan) -> bool:
+    return _calls(plan, "clear", "django")
+
+
+def saves_and_logs_out(entry_point: str) -> Callable[[Plan], bool]:
+    def suits(plan: Plan) -> bool:
+        own = [step for step in plan.steps if isinstance(step, Request) and step.entry_point == entry_point]
+        ends = {step.key: step for step in own if step.name == "log_out"}
+        saves = [(step, ends[step.key]) for step in own if step.name == "save" and step.key in ends]
+        is_cut = "cut" in _kinds(plan)
+        return is_cut and any(save.at > end.at + 1 and save.host != end.host for save, end in saves)
+
+    return suits
 
 
 def loads_by_dogpile(plan: Plan) -> bool:

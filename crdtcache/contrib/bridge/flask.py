@@ -52,8 +52,10 @@ class Bridge(BaseCache):
             raise ConfigError("CACHE_BRIDGE_REDIS: a bridge needs one of the Redis backends, with a fixed key prefix")
         new = CrdtCache.factory(app, config, args, kwargs)
         redis = RedisSide(client, old.key_prefix, old.serializer.dumps, old.serializer.loads, old.key_prefix)
-        ours = NodeSide(new, new._key(""), new._is_session)  # noqa: SLF001
-        return cls(DualWriter(old, redis, ours, reads_redis=reads, share=share))
+        ours = NodeSide(new, new._key(""), new._is_session, new._key)  # noqa: SLF001
+        bridge = cls(DualWriter(old, redis, ours, reads_redis=reads, share=share))
+        new._outermost = bridge  # noqa: SLF001
+        return bridge
 
     @property
     def node(self) -> Node[str, Any]:

@@ -74,10 +74,7 @@ def _overlaps(redis: RedisSide, ours: NodeSide, other: Neighbour) -> bool:
         return False
     if other.sides is not None:
         its_redis, its_ours = other.sides
-        if (
-            its_ours.is_in_cluster_of(ours)
-            and its_ours.prefix + key.removeprefix(its_redis.prefix) == ours.prefix + name
-        ):
+        if its_ours.is_in_cluster_of(ours) and its_ours.key(key.removeprefix(its_redis.prefix)) == ours.key(name):
             return False
     redis.client.set(key, 1, ex=_TEST_KEY_S)
     with suppress(Exception):  # if that cache fails while this Redis answers, it has another server

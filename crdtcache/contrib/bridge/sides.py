@@ -116,6 +116,12 @@ class NodeSide:
     adapter: Adapter
     prefix: str
     is_session: Callable[[str], bool]
+    #: Gives the key of a name, if some keys lack `prefix`.
+    key_of: Callable[[str], str] | None = None
+
+    def key(self, name: str) -> str:
+        """The key of the entry `name`."""
+        return self.prefix + name if self.key_of is None else self.key_of(name)
 
     @property
     def node(self) -> Node[str, Any]:
@@ -133,16 +139,18 @@ class NodeSide:
 
     def names(self) -> list[str]:
         """The names of all entries, including evicted ones."""
-        keys = self.internals.scans.run(lambda: self.internals.known_keys(self.prefix))
-        return [key.removeprefix(self.prefix) for key in keys if isinstance(key, str) and key.startswith(self.prefix)]
+        beginning = self.prefix if self.key_of is None else ""
+        keys = self.internals.scans.run(lambda: self.internals.known_keys(beginning))
+        names = {key: key.removeprefix(self.prefix) for key in keys if isinstance(key, str)}
+        return [name for key, name in names.items() if self.key(name) == key]
 
     def has(self, name: str) -> bool:
         """Whether the entry exists. Its value may be evicted."""
-        return self.node.version(self.prefix + name) is not None
+        return self.node.version(self.key(name)) is not None
 
     def has_ended(self, name: str) -> bool:
         """Whether the entry of a key without a value shows that it was deleted, has expired, or was invalidated."""
-        entry = self.internals.trace(self.prefix + name).entry
+        entry = self.internals.trace(self.key(name)).entry
         if entry is None:
             return False
         return entry[STATE] not in (GHOST, LOADING) or 0 < entry[EXPIRES] <= 1_000 * self.internals.now()
@@ -151,7 +159,7 @@ class NodeSide:
         """Whether the key has a value that this process cannot decode, as for another signing key or class."""
         if not self.has(name) or self.value_and_ttl(name)[0] is not MISSING:
             return False
-        entry = self.internals.trace(self.prefix + name).entry
+        entry = self.internals.trace(self.key(name)).entry
         return entry is not None and entry[STATE] == LIVE
 
     def signer(self) -> str:
@@ -164,7 +172,7 @@ class NodeSide:
 
     def writer(self, name: str) -> int | None:
         """The origin of the process that has written the entry, if there is one."""
-        entry = self.internals.trace(self.prefix + name).entry
+        entry = self.internals.trace(self.key(name)).entry
         return None if entry is None else entry[ORIGIN]
 
     def last_version(self) -> Version:
@@ -173,44 +181,44 @@ class NodeSide:
 
     def request(self, names: Sequence[str]) -> None:
         """Ask for the entries and evicted values of `names`, so that the lookups of all share round trips."""
-        self.internals.request([self.prefix + name for name in names], inf)
+        self.internals.request([self.key(name) for name in names], inf)
 
     def evict(self, names: Sequence[str]) -> None:
         """Drop these values from the memory of this process, so that a lookup shows whether another one has them."""
         for name in names:
-            self.node.evict(self.prefix + name)
+            self.node.evict(self.key(name))
 
     def value(self, name: str) -> Any:
         """The value, or MISSING."""
-        return self.adapter._get(self.prefix + name, MISSING)  # noqa: SLF001
+        return self.adapter._get(self.key(name), MISSING)  # noqa: SLF001
 
     def value_and_ttl(self, name: str) -> tuple[Any, float | None]:
         """The value or MISSING, and its remaining TTL in seconds. Raises TimeoutError if the replica is silent."""
-        value = self.adapter._get_strictly(self.prefix + name, MISSING)  # noqa: SLF001
+        value = self.adapter._get_strictly(self.key(name), MISSING)  # noqa: SLF001
         try:
-            return value, self.node.ttl(self.prefix + name)
+            return value, self.node.ttl(self.key(name))
         except KeyError:
             return MISSING, None
 
     def encoded(self, name: str, value: Any) -> Value:
         """The form in which the backend stores `value`. Raises `EncodeError` or `ValueTooLarge`."""
-        key = self.prefix + name
+        key = self.key(name)
         with self.adapter._signing():  # noqa: SLF001
             return self.internals.encoded(key, self.adapter._prepared(key, value))  # noqa: SLF001
 
     def size(self, name: str, value: Any) -> int:
         """The bytes that `value` takes of `max_bytes`, at most. Raises as `encoded`."""
-        return INDEX_BYTES + weight(self.prefix + name) + weight(self.encoded(name, value))
+        return INDEX_BYTES + weight(self.key(name)) + weight(self.encoded(name, value))
 
     def begin_load(self, name: str) -> int:
         """Return the start time to pass to `end_load`, so that any change of the key in between beats the copy."""
-        return self.internals.begin_load(self.prefix + name)
+        return self.internals.begin_load(self.key(name))
 
     def end_load(self, name: str, value: Any, ttl: float | None, began: int) -> bool:
         """Store `value`, unless the key has changed since `began`. Returns whether it was stored."""
         stored = self.encoded(name, value)
-        return self.internals.end_load(self.prefix + name, stored, time_to_live(ttl), began)
+        return self.internals.end_load(self.key(name), stored, time_to_live(ttl), began)
 
     def delete(self, name: str) -> None:
         """Delete the entry everywhere."""
-        self.node.delete(self.prefix + name)
+        self.node.delete(self.key(name))

@@ -24,6 +24,8 @@ def requests(clients):
     for key in [only_row] if clears else clients.keys("load", "row", 4):
         entry_point = ENTRY_POINTS[entry_point_of(key)]
         loaders = sharing_invalidations(entry_point.LOADERS, random.choice(entry_point.LOADERS))
+        if key == "django-row":
+            loaders = ["get_or_set"]  # Django's clear leaves the results of cached functions
         for at in clients.times(20 if clears else 10):
             loader = random.choice(loaders)
             if random.random() < 0.65:

@@ -71,7 +71,7 @@ def _of_a_hit(read, own, promises):
         holds = read.began <= extended + ttl + 1 + 2 * promises.clock_error(read.ended)
         yield Check("an entry expires", holds, (source, read))
     for write in named(own, "put", "delete", "clear"):
-        if _has_seen(read, write, own, promises) and not _may_miss(write, source, promises):
+        if _has_seen(read, write, own, promises) and not _leaves(write, source):
             yield Check("the later write wins", not promises.is_later(write, source), (source, write, read))
 
 
@@ -113,11 +113,9 @@ def _follows_in_its_process(read, other, promises):
     return not any(each.kind in RESTARTS and each.ended >= other.began for each in stops)
 
 
-def _may_miss(write, put, promises):
-    """Beside a namespace, Django's clear misses a foreign key that is still on its way (docs/django.md)."""
-    if write.name != "clear" or not promises.set_up.session_alias:
-        return False
-    return not put.entry_point.endswith("django") and not promises.must_see(write, put)
+def _leaves(write, put):
+    """Django's clear removes only the keys of Django."""
+    return write.name == "clear" and write.entry_point == "django" and not put.entry_point.endswith("django")
 
 
 def _must_be_there(put, read, own, promises, keeping):

@@ -97,7 +97,7 @@ def test_a_copy_from_an_emptied_redis_asks_each_time(bridge, server):
 
 
 @pytest.mark.usefixtures("bridge")
-def test_a_copy_without_a_prefix_deletes_only_what_the_site_has_written(server, cluster):
+def test_a_copy_with_the_default_prefix_deletes_only_the_keys_of_the_site(server, cluster):
     cache = flask_cache(server, cluster[0])
     with cache._both.redis.client:
         cache.set("logged-out", 1)
@@ -105,7 +105,7 @@ def test_a_copy_without_a_prefix_deletes_only_what_the_site_has_written(server, 
         cache._both.old.delete("logged-out")
         cluster[1]["of another service"] = 1
         assert cluster.converged(60)
-        assert [run(cache), run(cache, evicted="keep")] == [1, 0]
+        assert run(cache) == 0
     assert list(cluster[1]) == ["of another service"]
 
 

@@ -116,7 +116,8 @@ def test_a_namespace_has_keys_and_a_clear_of_its_own_on_every_node(role, clear):
         for version in 1, 2:
             kept = [caches[each].get("key", version=version) for each in caches]
             assert kept == [each if each != alias else None for each in caches], (alias, kept)
-        assert [key in cache.node for key in ["flag", ("row", 1)]] == [alias != "default"] * 2
+        assert [key in cache.node for key in ["flag", ("row", 1)]] == [True, True]
+    cache.node.delete_many(["flag", ("row", 1)])
     cache.clear()
     """
         )
@@ -170,7 +171,7 @@ def test_a_namespace_without_a_location_is_in_the_cluster_of_the_default_alias(o
 
 
 @pytest.mark.parametrize("role", ["listen=127.0.0.1:0", "follow=true"])
-def test_a_clear_beside_a_namespace_beats_the_loads_of_any_key_on_any_node(role):
+def test_a_clear_beats_the_loads_of_its_own_keys_on_any_node_and_leaves_all_others(role):
     with Node(listen="127.0.0.1:0", cluster="shop") as peer:
         at = {"LOCATION": url_of(peer, "shop", role), "OPTIONS": {"WAIT": LIMIT_S}}
         elsewhere = at | {"LOCATION": url_of(peer, "shop", f"{role}&name=editor")}
@@ -193,13 +194,47 @@ def test_a_clear_beside_a_namespace_beats_the_loads_of_any_key_on_any_node(role)
             return "old"
 
         for key in f"new {alias}:1", f"bare {alias}", (alias, "a", "b"):
-            assert [node.get_or_set(key, each) for each in (load, "new", "later")] == ["old", "new", "new"], key
+            assert [node.get_or_set(key, each) for each in (load, "new", "later")] == ["old", "old", "old"], key
         assert [cache.get_or_set(alias, each) for each in (load, "new", "later")] == ["old", "new", "new"]
         excluded.get_or_set(alias, load)
     assert dict(excluded) == {"tagged": 1, 42: 2, "default": "old", "editor": "old"}
-    node.set_many({f"tenant{number % 3}:{number}": 0 for number in range(900)})
+    cache.set_many({f"tenant{number % 3}:{number}": 0 for number in range(900)})
     cache.clear()
-    assert (node.get("tenant0:0"), node["sessions:eu", 42]) == (None, 2)
+    assert (cache.get("tenant0:0"), node["sessions:eu", 42]) == (None, 2)
     """
         )
-        assert peer.stats()["dead"] < 30  # one tombstone for each prefix, not for each key
+        assert peer.stats()["dead"] < 30  # no tombstone for each key
+
+
+def test_a_clear_finds_the_keys_of_each_key_function_or_refuses():
+    script(
+        site({"default": {"LOCATION": "crdtcache:///shop?listen=none"}})
+        + """
+    import hashlib, pytest
+    from crdtcache import ConfigError
+    from crdtcache.contrib.django import CrdtCache
+
+    def alias(**params):
+        return CrdtCache("crdtcache:///shop?listen=none", params)
+
+    hashed = lambda key: hashlib.sha256(key.encode()).hexdigest()
+    aliases = [
+        alias(),
+        alias(KEY_PREFIX="shop"),
+        alias(KEY_PREFIX="shop:eu"),
+        alias(KEY_FUNCTION=lambda key, prefix, version: f"own-{version}-{key}"),
+        alias(KEY_FUNCTION=lambda key, prefix, version: f"hashed:{version}:{hashed(key)}"),
+    ]
+    cache.node["shop:menu"] = 1
+    for cleared in aliases:
+        for each in aliases:
+            each.set("key", 1)
+            each.set("key", 1, version=12)
+        cleared.clear()
+        for version in 1, 12:
+            assert [each.has_key("key", version) for each in aliases] == [each is not cleared for each in aliases]
+    with pytest.raises(ConfigError, match="NAMESPACE"):
+        alias(KEY_FUNCTION=lambda key, prefix, version: hashed(key)).clear()
+    assert cache.node["shop:menu"] == 1
+    """
+    )

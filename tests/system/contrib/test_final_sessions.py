@@ -8,10 +8,11 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from flask import Flask, session
 from flask_caching import Cache
-from flask_session import Session
 
 from crdtcache import Node, ValueTooLarge
+from crdtcache.contrib.sessions import Sessions
 from crdtcache.testing import LocalCluster
+from flask_session import Session
 from tests.system.contrib.support import DJANGO, script
 from tests.system.contrib.test_django_sessions import WORKER
 
@@ -111,6 +112,21 @@ def test_a_session_that_is_too_large_fails_its_request_and_stays_as_it_was(alone
         with pytest.raises(ValueTooLarge):
             site.run(each, lambda: session.update(user=os.urandom(20_000)))
     assert site.user(cookie) == "Ada"
+
+
+@pytest.mark.parametrize("prefix", [None, "sessions"])
+def test_only_the_clear_of_their_own_cache_ends_the_sessions_of_flask(alone, prefix):
+    site = Site(alone, CACHE_KEY_PREFIX=prefix)
+    options = {"CACHE_TYPE": "crdtcache.contrib.flask.CrdtCache", "CACHE_OPTIONS": {"node": alone}}
+    pages = Cache(site.app, config=options)
+    cookie = site.log_in()
+    sessions = Sessions(alone, name="staff")
+    token = sessions.log_in(42)
+    pages.set_many({"menu": 1, 7: 1})
+    pages.clear()
+    assert (pages.get_many("menu", 7), site.user(cookie)) == ([None, None], "Ada")
+    site.run(cookie, site.cache.clear)
+    assert (site.user(cookie), sessions.get(token)) == (None, {"user": 42})
 
 
 def test_a_save_of_flask_beyond_a_partition_undoes_no_log_out():

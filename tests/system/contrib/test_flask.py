@@ -22,7 +22,7 @@ def test_an_evicted_value_is_fetched_for_flask():
             cache = CrdtCache(cluster[0], ready_timeout=0)
             for find in (cache.get, cache.has):
                 cache.set("session", "Ada")
-                assert cluster.converged() and cluster[0].evict("session")
+                assert cluster.converged() and cluster[0].evict("flask_cache_:session")
                 assert find("session")
     """)
 
@@ -79,7 +79,7 @@ def test_flasks_views_and_functions():
         assert double(2) == 4 and runs == [1, 1, 2, 2]
         node = cache.cache.node
         assert node.maxsize == 9 and node.cluster == "shop"
-        assert node.ttl("view//alone") is None and 59 < node.ttl("view//page") <= 60
+        assert node.ttl("flask_cache_:view//alone") is None and 59 < node.ttl("flask_cache_:view//page") <= 60
         assert cache.add("a", 1) and not cache.add("a", 2) and cache.has("a") and cache.get("a") == 1
         assert cache.set("a", "x" * 65_000_000) is False and cache.get("a") is None
         assert cache.set("a", 1) and cache.set("a", 2, timeout=-1) and cache.get("a") is None
@@ -150,7 +150,7 @@ def test_flask_keeps_what_a_view_has_sent_whatever_its_class():
     assert [client.get("/search").status_code for _ in range(2)] == [400, 400]
     assert len(runs) == (3 if version("flask-caching") < "2.1" else 2)  # the oldest caches no errors
     with app.app_context():
-        assert cache.cache.node.ttl("view//short") <= 5
+        assert cache.cache.node.ttl("flask_cache_:view//short") <= 5
     """)
 
 

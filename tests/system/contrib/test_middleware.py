@@ -32,7 +32,7 @@ def test_wsgi_middleware(cluster, streams):
     app.add_url_rule("/", "view", lambda: stream() if streams else str(cache.set("k", "new")))
     app.wsgi_app = ReadYourWritesWSGI(app.wsgi_app, timeout=20)
     assert app.test_client().get("/").text
-    assert cluster[1].get("k") == "new"
+    assert cluster[1].get("flask_cache_:k") == "new"
 
 
 @pytest.mark.parametrize("is_lazy", [False, True])

@@ -1,0 +1,44 @@
+"""Tells which keys belong to an alias, so that its `clear()` leaves all others alone."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from os.path import commonprefix
+
+from crdtcache import ConfigError
+
+_PROBES = "abcdefgh"  # so many keys, because the hashes of a few may begin alike
+
+
+class OwnKeys:
+    """The keys that `make_key` gives. `version` is the alias's own. Raises `ConfigError` if they share no beginning.
+
+    >>> keys = OwnKeys(lambda key, version: f"shop:{version}:{key}", 1)
+    >>> keys.beginning, keys.stem
+    ('shop:1:', 'shop:')
+    >>> [keys.is_of_other_version(key) for key in ("shop:1:menu", "shop:2:menu", "shop:eu:menu")]
+    [False, True, False]
+    """
+
+    def __init__(self, make_key: Callable[[str, int], str], version: int) -> None:
+        self._make_key = make_key
+        #: How the keys of `version` begin.
+        self.beginning = self._beginning_of(version)
+        #: How the keys of all versions begin.
+        self.stem = commonprefix([self._beginning_of(1), self._beginning_of(2)])  # noqa: RUF071 - no paths
+        if not self.beginning:
+            raise ConfigError(
+                "clear() cannot tell the keys of this alias from others, because its KEY_FUNCTION gives them no common "
+                "beginning: give the alias a NAMESPACE in its OPTIONS, or call cache.node.clear() to delete all keys"
+            )
+
+    def _beginning_of(self, version: int) -> str:
+        return commonprefix([self._make_key(key, version) for key in _PROBES])  # noqa: RUF071 - no paths
+
+    def is_of_other_version(self, key: str) -> bool:
+        """Whether `key`, which begins with `stem`, is the alias's key for another version."""
+        if key.startswith(self.beginning):
+            return False
+        number = re.match(r"-?[0-9]{1,20}", key[len(self.stem) :])
+        return number is not None and key.startswith(self._beginning_of(int(number[0])))
