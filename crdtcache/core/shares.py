@@ -24,8 +24,11 @@ Rule: "two limits" (E3).
 OWN_PINS: Final = 1 / 2
 """A node writes pins (V4) until they take this much of a limit."""
 
+NEEDED_PINS: Final = 3 / 5
+"""Locks and confirmed `add`s may go on until here, so that optional pins cannot keep them out."""
+
 PINS: Final = 3 / 4
-"""Beyond this, pins are evicted. The room above `OWN_PINS` is for those that other nodes write meanwhile."""
+"""Beyond this, pins are evicted. The room above `NEEDED_PINS` is for those that other nodes write meanwhile."""
 
 SESSIONS: Final = 1 / 2
 """No other value displaces sessions (V6) while they take at most this much of the room that pins leave values."""

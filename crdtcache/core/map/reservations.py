@@ -12,7 +12,7 @@ the ack. The replica has then received the rival's `add`, so it either has the g
 If that replica is gone, each one that loses the entry stands in for it. A stand-in cannot know whether the `add` had
 won, so it reserves only an entry with an expiry. The key would have been taken until then without the conflict, too.
 
-It takes seconds to notice that a replica is gone. So its neighbours remember an entry that another region has replaced
+It takes seconds to notice that a replica is gone. So its neighbours remember an entry that a concurrent one has beaten
 as *contested*, until that replica has reserved the key or has had the time to.
 
     (b"reserved", stamp, origin)     the key of a reservation, from the version of the winner's entry
@@ -61,6 +61,7 @@ _REVIEW_NS: Final = 250 * MS
 _KEYS_PER_REVIEW: Final = 64
 _MOST_KEYS: Final = 4_096  # so that a review reaches each key long before the tombstone of its delete is collected
 _FEW_WINS: Final = 64
+_LATE_MS: Final = 1_000  # the writer of a proposal that is so long on its way may have been skipped
 
 
 class Reservation(NamedTuple):
@@ -86,7 +87,7 @@ class _Displaced(NamedTuple):
 
 
 class _Contested(NamedTuple):
-    """A neighbour's proposal that one of another region has replaced.
+    """A neighbour's proposal that a concurrent one has beaten.
 
     If the neighbour's frontier reaches the stamp `decided_at` without a reservation, the proposal has lost or ended.
     """
@@ -127,7 +128,7 @@ class Reservations:
         self._contested: OrderedDict[Key, dict[int, _Contested]] = OrderedDict()  # by key, and then by neighbour
         lwwmap.on_note = self._index
         lwwmap.on_displaced = self._protect
-        lwwmap.on_beaten = self._follow_contested
+        lwwmap.on_beaten = self._note_beaten
 
     def note_win(self, key: Key, stamp: int) -> None:
         """Protect the entry of `key` that this replica wrote at `stamp`, because it has won its election."""
@@ -234,23 +235,39 @@ class Reservations:
         elif _is_proposal(lost) and lost[EXPIRES] and not self._has_ended(key, lost, reading):
             if self._electors.is_orphan(winner):
                 self._stand_in(key, lost, reading)
-            elif self._electors.is_neighbour(winner.origin):
+            elif self._electors.is_neighbour(winner.origin) and self._may_have_missed_rival(key, reading):
                 self._note_contested(key, lost, reading)
 
-    def _note_contested(self, key: Key, lost: Entry, reading: Reading) -> None:
-        """Remember `lost` if another region has replaced it. A rival in this region has asked its writer itself."""
+    def _may_have_missed_rival(self, key: Key, reading: Reading) -> bool:
+        """Whether a neighbour may have won without hearing of the entry that `key` has now: a far or a late one."""
         rival = self._map.table.entries.get(key)
-        if rival is None or not self._electors.is_far(rival[ORIGIN]) or len(self._contested) >= _MOST_KEYS:
+        if rival is None:
+            return False
+        return self._electors.is_far(rival[ORIGIN]) or reading.wall_ms - stamp_ms(rival[STAMP]) >= _LATE_MS
+
+    def _note_contested(self, key: Key, lost: Entry, reading: Reading) -> None:
+        if len(self._contested) >= _MOST_KEYS:
             return
         decided_at = (reading.wall_ms + self._map.tuning.silent_ms) << COUNTER_BITS
         self._contested.setdefault(key, {})[lost[ORIGIN]] = _Contested(lost, decided_at)
         self.due_ns = min(self.due_ns, reading.mono_ns + _REVIEW_NS)
 
-    def _follow_contested(self, key: Key, beaten: Entry) -> None:
-        """Apply a release or renewal that the neighbour has sent before it knew of the conflict."""
+    def _note_beaten(self, key: Key, beaten: Entry, reading: Reading) -> None:
+        """Note a neighbour's proposal that has lost on arrival, or a release or renewal of a contested one.
+
+        It has won there if the writer of the greater entry was stalled meanwhile. Rule: "stand-in" (Q4).
+        """
         contested = self._contested.get(key, {}).get(beaten[ORIGIN])
         if contested is not None and version_of(beaten) == version_of(contested.lost):
             self._contested[key][beaten[ORIGIN]] = contested._replace(lost=merge(contested.lost, beaten))
+            return
+        rival = self._map.table.entries.get(key)
+        if rival is None or not (_is_proposal(rival) and _is_proposal(beaten) and beaten[EXPIRES]):
+            return
+        has_won_here = version_of(rival) == (self._wins.get(key), self._map.origin)
+        is_of_neighbour = rival[ORIGIN] != beaten[ORIGIN] and self._electors.is_neighbour(beaten[ORIGIN])
+        if is_of_neighbour and not has_won_here and not self._has_ended(key, beaten, reading):
+            self._note_contested(key, beaten, reading)
 
     def _stand_in(self, key: Key, lost: Entry, reading: Reading) -> None:
         """Reserve `key` for `lost`, whose replica is gone, unless that one has a reservation. Rule: "stand-in" (Q4)."""

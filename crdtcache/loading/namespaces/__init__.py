@@ -1,4 +1,4 @@
 """Presents the keys with one prefix as a mapping of their own: `Namespace`.
 
-`namespace` has the mapping, `lock` its locks, and `sliding_reads` its sliding expiry.
+`namespace` has the mapping, and `sliding_reads` its sliding expiry.
 """

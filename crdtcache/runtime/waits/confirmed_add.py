@@ -14,8 +14,10 @@ only if a member then fails to answer.
 The winner's value is pinned (`table.pins`), because a second winner follows once it is forgotten. If the `add` of
 another region replaces it, a reservation keeps the key taken (`map.reservations`).
 
-Decision: no message of its own, so nodes of earlier releases take part as voters. A member that does not answer in time
-is skipped: each side of a split has a winner.
+With `confirm="all"`, the members of all regions vote, and none is skipped (`reaches_all_regions`).
+
+Decision: no message of its own, so nodes of earlier releases take part as voters. In a region, a member that does not
+answer in time is skipped: each side of a split has a winner.
 """
 
 from __future__ import annotations
@@ -25,10 +27,12 @@ from contextlib import suppress
 from functools import partial
 
 from crdtcache.cache.local_add import Proposal, expire_version, propose_value
+from crdtcache.core import shares
 from crdtcache.core.clock import LONG_AGO_MS, PIN, STEP, Reading
-from crdtcache.core.entry import AS_OF, COUNT, EXPIRES, ORIGIN, STATE, VALUE, Entry, Key, Version
+from crdtcache.core.entry import AS_OF, COUNT, EXPIRES, ORIGIN, STATE, VALUE, Entry, Key, Value, Version
 from crdtcache.core.members.member_list import MemberState
 from crdtcache.core.replica import Replica
+from crdtcache.core.table.budget import weight
 from crdtcache.core.wire import replica_calls
 from crdtcache.errors import NotSaved
 from crdtcache.runtime.waits.wait_replicated import AckWait
@@ -38,6 +42,34 @@ def has_all_voters(replica: Replica, reading: Reading) -> bool:
     """Whether all members are up and in this region, as far as this replica knows."""
     members, region = replica.members.in_use(reading.mono_ns), replica.profile.region
     return all(member.claim.state == MemberState.ALIVE and member.record.region == region for member in members)
+
+
+def reaches_all_regions(replica: Replica, reading: Reading) -> bool:
+    """Whether members of each region are up, and more than half of all. At most one side of a split has both.
+
+    A seed that never answered counts as a member that is down, or a restart in a partition would make a majority.
+    """
+    up = replica.members.up()
+    origins = {member.record.origin for member in up}
+    down = [member for member in replica.members.held(reading.mono_ns) if member.record.origin not in origins]
+    regions = {replica.profile.region, *(member.record.region for member in up)}
+    if any(member.record.region not in regions for member in down):
+        return False
+    book = replica.links.directory.book
+    known = {member.record.advertise for member in replica.members.known.values()}
+    seeds = [(address, each) for address, each in book.addresses.items() if each.seed and address not in book.gone]
+    unmet = [address for address, each in seeds if not (each.own or each.origin or address in known)]
+    return 1 + len(up) > len(down) + len(unmet)
+
+
+def has_room_for_lock(replica: Replica, key: Key, value: Value, reading: Reading) -> bool:
+    """Whether a value that needs its pin may have one. It has more room than those that can do without."""
+    if replica.operations.admits_pin(key, weight(value), reading):
+        return True
+    budget = replica.table.budget
+    size = budget.pin_bytes + budget.index_bytes + weight(key) + weight(value)
+    has_place = budget.maxsize is None or budget.pins < shares.NEEDED_PINS * budget.maxsize
+    return has_place and (budget.max_bytes is None or size <= shares.NEEDED_PINS * budget.max_bytes)
 
 
 def lost_voters(replica: Replica, reading: Reading) -> dict[int, float]:
@@ -90,7 +122,7 @@ class Election:
 
     `acks` begins a wait for the acks of the region. `change` runs a function under the lock. `is_current` is False
     while the replica may lack writes, as after a pause. With `reserves`, a winner is protected by the rule
-    "reserve" (Q1).
+    "reserve" (Q1). With `needs_all`, the `add` is taken back unless all regions have answered.
     """
 
     def __init__(
@@ -102,6 +134,7 @@ class Election:
         is_current: Callable[[], bool],
         *,
         reserves: bool = False,
+        needs_all: bool = False,
     ) -> None:
         #: The call that undoes this `add`. It is made if a follower has asked for the `add`,
         #: and the follower's caller gave up before the reply arrived.
@@ -116,8 +149,10 @@ class Election:
         self._change = change
         self._is_current = is_current
         self._reserves = reserves
+        self._needs_all = needs_all
         self._acks = acks()
         self._won: bool | None = None
+        self._has_heard_all = False  # whether all acks have come, and the writes before them
         self._is_void = False  # whether it has lost although nobody holds the key
 
     @property
@@ -135,6 +170,7 @@ class Election:
             return self._acks.step()
         if not (self._acks.step() and self._acks.has_their_writes()):
             return False
+        self._has_heard_all = self._acks.is_enough
         if self._decide() or not (self._proposal.in_register and self._proposal.counted):
             return True
         self._acks = self._begin_acks()
@@ -159,6 +195,10 @@ class Election:
 
     def _value_won(self, reading: Reading) -> bool:
         key, replica = self._proposal.key, self._replica
+        if self._needs_all and not (self._has_heard_all and reaches_all_regions(replica, reading)):
+            retract(replica, self._proposal, reading)
+            self._is_void = True
+            return False
         if not replica.report.is_latest(key, self._proposal.version):
             replica.operations.touch_reservation(key, self._proposal.version, LONG_AGO_MS, reading)
             rival = replica.table.entries.get(key)
@@ -187,7 +227,7 @@ class Election:
         return not all(map(has_voted, holders))
 
     def _count_won(self, reading: Reading) -> bool:
-        key, version, wall_ms, counted, _ = self._proposal
+        key, version, wall_ms, counted = self._proposal[:4]
         ranks = sorted(map(_rank, self._replica.report.summands(key, wall_ms)))
         own = (True, *version)
         if own not in ranks:  # this node's increment was deleted, or expired during the wait

@@ -1,0 +1,122 @@
+"""Gives one winner to the calls that store only a missing key: `add`, `setdefault` and `set(if_absent=True)`.
+
+On a node without peers, the check and the write are one step, so such a call waits for nothing. Otherwise it is an
+election in the region (`runtime.waits.confirmed_add`). It takes no pin unless it asks for one, because it may be a
+plain fill. In an outage it stores nothing, and raises nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from datetime import datetime
+from functools import partial
+from typing import Any
+
+from crdtcache.cache import presence
+from crdtcache.cache.arguments import ArgumentConverter, Deadline
+from crdtcache.cache.interfaces.cluster_view import Confirm
+from crdtcache.cache.reading import Reader
+from crdtcache.cache.state.node_state import NodeState
+from crdtcache.cache.state.write_gate import WriteKind
+from crdtcache.cache.waiting_reads import WaitPolicy
+from crdtcache.cache.waiting_writes import BlockingCalls, Encoded
+from crdtcache.cache.writing import Writer
+from crdtcache.config.times_and_sizes import Default, Seconds
+from crdtcache.core.clock import FINAL
+from crdtcache.core.entry import Version, version_of
+from crdtcache.core.wire.regional import key_region
+from crdtcache.errors import ConfigError
+from crdtcache.process.event_loops import refuse_loop
+from crdtcache.timeouts import TIMEOUTS
+from crdtcache.values.tag_envelope import overhead
+
+
+def checked_confirm(confirm: object, call: str) -> Confirm:
+    """`confirm` as an argument of `call`. Raises `ConfigError`."""
+    if confirm == "region":
+        return "region"
+    if confirm == "all":
+        return "all"
+    raise ConfigError(f"{call}(confirm={confirm!r}): 'region' or 'all'")
+
+
+class Adder:
+    """Carries out one node's calls that store only a missing key."""
+
+    def __init__(
+        self, state: NodeState, converter: ArgumentConverter, reader: Reader, writer: Writer, waiting: BlockingCalls
+    ) -> None:
+        self._state = state
+        self._converter = converter
+        self._reader = reader
+        self._writer = writer
+        self._waiting = waiting
+
+    def needs_election(self) -> bool:
+        """Whether such a call must ask the region. One in a finalizer cannot, and is postponed as any write."""
+        return self._waiting.has_rivals() and not self._state.interrupts()
+
+    def is_simple(self, key: Any) -> bool:
+        """Whether `add` and `aadd` can serve a plain call for `key`. Otherwise it is a `set(if_absent=True)`."""
+        return self.needs_election() and key_region(key) is None and presence.age_limit.get() is None
+
+    def add(self, key: Any, value: object, ttl: Seconds | Default | None, timeout_s: float, **kind: Any) -> bool:
+        """Run the election of `Node.add`. `kind` has its `confirm` and `counter`."""
+        options = self._options(timeout_s, **kind)
+        if options["confirm"] is not None or (self._waiting.has_rivals() and not self._state.can_wait()):
+            refuse_loop("add(), which waits for the region,", "await node.aadd(...)")
+        return self._waiting.elect(key, value, ttl, **options)
+
+    async def aadd(self, key: Any, value: object, ttl: Seconds | Default | None, timeout_s: float, **kind: Any) -> bool:
+        """As `add`, in trio or asyncio."""
+        return await self._waiting.aelect(key, value, ttl, **self._options(timeout_s, **kind))
+
+    def _options(self, timeout_s: float, confirm: object = None, *, counter: bool = False) -> dict[str, Any]:
+        """The arguments of `BlockingCalls.elect`."""
+        if confirm is not None:
+            if checked_confirm(confirm, "add") == "all" and counter:
+                raise ConfigError("add(confirm='all') cannot begin a counter, which adds up over all regions")
+            return {"timeout_s": timeout_s, "counter": counter, "confirm": confirm}
+        return {
+            "timeout_s": timeout_s if self._waiting.has_rivals() else None,
+            "counter": counter,
+            "confirm": None,
+            "pin": counter,
+            "replaces_lost": not counter,
+            "wait_policy": WaitPolicy(TIMEOUTS.successor_s, 0),
+        }
+
+    def set_if_absent(
+        self,
+        key: Any,
+        value: object,
+        ttl: Seconds | Default | None,
+        expires_at: datetime | float | None,
+        tags: Iterable[str],
+        *,
+        pin: bool,
+    ) -> Version | None:
+        """Run the election of `set(if_absent=True)`, and return the version if it has won."""
+        state = self._state
+        converter = self._converter
+        own = converter.as_key(key)
+        guards = converter.guards(key, tags)
+        stored = converter.pack(value, converter.largest - (overhead(guards) if guards else 0), own)
+        expires = converter.expiry(ttl, expires_at, state.wall_ms())
+        if pin and (guards or not expires):
+            raise ConfigError(f"set({key!r}, ..., pin=True) needs a ttl=, no tags= and no regional namespace")
+        if not state.can_wait():
+            refuse_loop("set(if_absent=True), which waits for the region,", "await node.aset(...)")
+        if presence.age_limit.get() is not None:  # the replica knows no `partition_ttl`
+            delete = state.gate.wrap(WriteKind.CHANGE, lambda at: presence.delete_if_too_old(state.backend, own, at))
+            state.change(delete, None, (own,))
+        if guards and (stored := self._writer.with_tag_versions(own, stored, expires, guards)) is None:
+            return None
+        options = self._options(TIMEOUTS.election_s) | ({"pin": True, "confirm": "region"} if pin else {})
+        if not self._waiting.elect(key, Encoded(stored, expires), None, **options):
+            return None
+        if isinstance(expires_at, Deadline):
+            end = partial(presence.touch, state, own, expires)
+            state.change(state.gate.wrap(WriteKind.CHANGE, lambda at: end(at, FINAL)), False, tagged=own)
+        entry = self._reader.last_write(key)
+        return state.written() if entry is None else version_of(entry)
