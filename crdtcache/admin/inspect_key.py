@@ -43,7 +43,7 @@ def sentence(
     """
 
     def written(version: tuple[int, int]) -> str:
-        return f"{time_text(now_ms - stamp_ms(version[0]))} ago by {writer_text(version[1], own, peers)}"
+        return written_text(version, now_ms, own, peers)
 
     if text := _without_result(entry, refused, now_ms, written):
         return f"{key!r} is not here{text}"
@@ -107,6 +107,11 @@ def _out_of_reach(region: str, peers: list[Peer]) -> str:
 
 def _count_away(peers: list[Peer]) -> int:
     return sum(peer.standing in ("alive", "suspect") for peer in peers if not peer.connected and not peer.indirect)
+
+
+def written_text(version: tuple[int, int], now_ms: int, own: int, peers: list[Peer]) -> str:
+    """When and where `version` was written, as in "3 s ago by web-1 in eu"."""
+    return f"{time_text(now_ms - stamp_ms(version[0]))} ago by {writer_text(version[1], own, peers)}"
 
 
 def writer_text(origin: int, own: int, peers: list[Peer], own_name: str = "this node") -> str:

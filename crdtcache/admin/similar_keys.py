@@ -10,11 +10,11 @@ in shop 1, and the node that answers often knows nothing of the framework's sett
 from __future__ import annotations
 
 import re
-from itertools import chain
+from itertools import chain, islice
 from typing import Any, Final
 
 from crdtcache.cache.reading import Reader
-from crdtcache.core.map.internal_keys import named
+from crdtcache.core.map.internal_keys import TAG, named
 
 DJANGO_DEFAULT: Final = ":1:"
 """What Django puts before a key, unless KEY_PREFIX or VERSION is set."""
@@ -45,6 +45,22 @@ def similar_keys(reader: Reader, name: object, *, is_prefix: bool = False) -> li
             if len(found) == _MOST:
                 break
     return found
+
+
+def tags_like(reader: Reader, name: object, *, is_prefix: bool = False) -> list[str]:
+    """A few tags in use that a user may have meant by `name`: that tag itself, or else Django's spellings of it.
+
+    With `is_prefix`, they may also begin with `name` and a colon.
+    """
+    if not isinstance(name, str) or not name:
+        return []
+    if reader.visible(TAG + name) is not None:
+        return [name]
+    end = r"(?::|\Z)" if is_prefix else r"\Z"
+    fits = re.compile(f"{TAG}(?:{_DJANGO})?{re.escape(name)}{end}").match
+    keys = (key for key in reader.entry_keys() if key.__class__ is str and name in key and fits(key))
+    in_use = (key.removeprefix(TAG) for key in keys if reader.visible(key) is not None)
+    return list(islice(in_use, _MOST))
 
 
 def is_djangos(key: object, name: str) -> bool:

@@ -1,0 +1,99 @@
+"""The command ends tags, and tells what other regions have."""
+
+import json
+import tempfile
+
+import pytest
+
+from crdtcache import Node
+from crdtcache.cli import commands
+from crdtcache.network.control_client import nodes
+from crdtcache.testing import LocalCluster
+from tests.waiting import eventually
+
+
+@pytest.fixture(autouse=True)
+def alone(monkeypatch):
+    monkeypatch.setattr(tempfile, "tempdir", tempfile.mkdtemp())
+
+
+@pytest.fixture
+def run(capsys):
+    def run(*words):
+        status = commands.main(words)
+        said = capsys.readouterr()
+        return status, said.out.strip(), said.err.strip()
+
+    return run
+
+
+@pytest.fixture
+def desk():
+    with Node(listen="127.0.0.1:0") as node:
+        eventually(nodes)
+        node.set("title:7", "old", tags=["tenant:1"])
+        node.set(":1:title:8", "old", tags=[":1:queue:4"])
+        yield node
+
+
+def test_invalidate_ends_the_values_of_a_tag(run, desk):
+    assert run("invalidate", "tenant:1")[:2] == (0, "invalidated on every node")
+    assert "title:7" not in desk
+    assert ":1:title:8" in desk
+
+
+@pytest.mark.parametrize(
+    ("words", "advice"),
+    [
+        (("del", "tenant:1"), "`crdtcache invalidate tenant:1`"),
+        (("clear", "tenant:1"), "`crdtcache invalidate tenant:1`"),
+        (("del", "queue:4"), "`crdtcache invalidate :1:queue:4`"),
+        (("clear", "queue"), "`crdtcache invalidate :1:queue:4`"),
+        (("invalidate", "queue:4"), "`crdtcache invalidate :1:queue:4`"),
+        (("invalidate", "title:7"), "`crdtcache del title:7`"),
+    ],
+)
+def test_a_command_that_changes_nothing_fails_and_names_the_right_one(run, desk, words, advice):
+    status, out, err = run(*words)
+    assert status == 1
+    assert out.startswith("nothing ")
+    assert advice in err
+    assert desk["title:7"] == desk[":1:title:8"] == "old"
+
+
+def test_an_empty_tag_is_refused(run, desk):
+    status, _, err = run("invalidate", "")
+    assert status == 2
+    assert "a tag is text and not empty" in err
+
+
+def regions_of(run, key, node):
+    return json.loads(run("inspect", key, "--node", node.name, "--json")[1])["regions"]
+
+
+@pytest.mark.parametrize("shares", [False, True], ids=["replica", "worker"])
+def test_inspect_shows_the_version_of_each_region(run, shares):
+    with LocalCluster(4, regions=["eu", "us"], one_copy_per_host=shares) as cluster:
+        assert all(node.wait_ready(60) for node in cluster)
+        _, us, eu, _ = cluster
+        version = us.set("plan", "gold")
+        assert cluster.converged()
+        assert "has the same version: written" in regions_of(run, "plan", eu)["us"]
+        assert str(version) in run("inspect", "plan", "--node", eu.name)[1].partition("\nin us: ")[2]
+        assert regions_of(run, "other", eu)["us"].endswith("knows nothing of it")
+        del eu["plan"]
+        assert cluster.converged()
+        assert "has the same version, without a value" in regions_of(run, "plan", eu)["us"]
+
+
+def test_inspect_shows_a_region_that_is_cut_off_and_no_regional_value(run):
+    with LocalCluster(2, regions=["eu", "us"]) as cluster:
+        assert all(node.wait_ready(60) for node in cluster)
+        eu, us = cluster
+        us.namespace("patient", regional=True)["7"] = "a secret"
+        assert cluster.converged()
+        said = run("inspect", "patient:7", "--node", eu.name)[1]
+        assert "in us: us-1 has a version of its own" in said
+        assert "a secret" not in said
+        cluster.cut("eu", "us")
+        assert regions_of(run, "patient:7", eu) == {"us": "does not answer"}
