@@ -31,7 +31,7 @@ class WorkerReports:
     ) -> None:
         """Send the status, the conditions and `notes`. The deputy also gets `duties`, and takes the log `records`.
 
-        The deputy is the oldest worker that listens for events, or else the oldest of all.
+        The deputy is the oldest worker.
         """
         if not self.joined:
             return
@@ -41,7 +41,8 @@ class WorkerReports:
         facts["disk_holder"] = holder_of(roles)
         if roles.replica is not None:
             facts["seeds"] = seeds_of(roles.replica, roles.settings, self._assembly.state.clock.reading())
-        deputy = max(self.joined, key=lambda worker: worker.listens, default=None)
+        # Only for a rolling upgrade with 0.13.0, where this deputy also runs the handlers with `scope="one"`.
+        deputy = max(self.joined, key=lambda worker: worker.runs_0_13 and worker.listens, default=None)
         for worker, last_report in self.joined.items():
             report = facts
             taken = []

@@ -109,6 +109,7 @@ class Subscription:
         "once",
         "prefix",
         "receive",
+        "topics",
     )
 
     def __init__(self, owner: Subscriptions, kinds: tuple[str, ...], prefix: Prefix, *, once: bool) -> None:
@@ -122,6 +123,8 @@ class Subscription:
         self.at_end: Callable[[], object] | None = None  # called when the node is closed
         self.kinds = kinds
         self.prefix = prefix
+        #: With `scope="one"`: the topic of each kind, which is the same on all nodes. Rule: "deputy" (N17).
+        self.topics = {kind: xxh3_64_intdigest(ascii((kind, prefix)).encode()) for kind in kinds if once}
 
     def renew(self) -> None:
         """Drop all queued events. A forked child does that together with resetting the handlers' thread."""
@@ -161,7 +164,7 @@ class Subscription:
         if event.round and self._owner.thread.refuses(event.round):
             return
         # Decide now, as the other nodes do. The members may have changed by the time that a slow handler is free.
-        if self.once and not self._owner.is_ours(event):
+        if self.once and not self._owner.is_ours(event, self.topics[event.kind]):
             return
         dropped = self._buffer.dropped
         self._buffer.put(event)
@@ -249,8 +252,8 @@ class _SubscriptionsByPrefix:
 class Subscriptions:
     """Keeps all event subscriptions of one node, and hands each change to those that match it.
 
-    `lock` is the node's lock. `changed` is called when `hears_changes` may have changed. `live` returns the origin of
-    this node, and then those of its peers; none in most followers. `use` starts the node of a forked child, and each
+    `lock` is the node's lock. `changed` is called when `hears_changes` may have changed. `live` is
+    `ClusterView.handler_candidates`. `use` starts the node of a forked child, and each
     new subscription calls it. `decode` unpacks the value of a key.
     """
 
@@ -258,7 +261,7 @@ class Subscriptions:
         self,
         lock: AbstractContextManager[object],
         changed: Callable[[], None],
-        live: Callable[[], list[int]],
+        live: Callable[[int], list[int]],
         use: Callable[[], None],
         decode: Callable[[Packed, Key | None], object],
     ) -> None:
@@ -348,9 +351,9 @@ class Subscriptions:
         return any(table.to_all or any(table.by_prefix.values()) for table in tables)
 
     @property
-    def has_scope_one(self) -> bool:
-        """Whether there is a subscription with `scope="one"`."""
-        return bool(self._with_scope_one)
+    def topics(self) -> frozenset[int]:
+        """The topics of the subscriptions with `scope="one"`."""
+        return frozenset(topic for subscription in self._with_scope_one for topic in subscription.topics.values())
 
     def needs_every_event(self) -> bool:
         """Whether there is a watch, or a handler whose events no other node would handle in its place."""
@@ -391,8 +394,8 @@ class Subscriptions:
             for subscription in self._tables["lost"].find(None) if "lost" in self._tables else ():
                 subscription.receive(Event("lost"))
 
-    def is_ours(self, event: Event) -> bool:
-        """Whether this node is the one that handles `event` for a subscription with `scope="one"`.
+    def is_ours(self, event: Event, topic: int) -> bool:
+        """Whether this node is the one that handles `event` for the subscriptions of `topic`.
 
         Rendezvous hashing: nodes that see the same members choose the same one, without any message. If that one goes,
         only its events move. On the other side of a network split, another node is chosen as well.
@@ -403,7 +406,7 @@ class Subscriptions:
             subject = key_bytes(cast("Key", event.key)) + b"%x %x" % event.version
         else:
             subject = b"%x" % event.member
-        live = self._live()
+        live = self._live(topic)
         if not live:
             return False
         return live[0] == min(live, key=lambda origin: xxh3_64_intdigest(subject + b"%016x" % origin))

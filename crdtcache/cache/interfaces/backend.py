@@ -37,7 +37,7 @@ class Backend(Protocol):
     correction: Correction
     fencing: Fencing
     listening: bool
-    has_handlers: bool
+    topics: frozenset[int]
     emit: Callable[[list[Event]], None] | None
 
     @property

@@ -1,43 +1,72 @@
-"""Tells the members whether this replica takes a share of the events for handlers with `scope="one"`.
+"""Tells the members for which events this replica or its followers have handlers with `scope="one"`.
 
-A replica without such handlers, such as `crdtcache serve`, can leave its share to a follower. If it has no such
-follower, the followers of the other replicas must take its share. So they have to know. The rule is "deputy" (N17).
+A topic is the hash of a kind of event and a prefix. The events of a topic are shared out among the replicas that have
+announced it. The rule is "deputy" (N17).
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from typing import Final
 
 from crdtcache.core.link_state import Link
+from crdtcache.core.wire.frames import encode
 from crdtcache.core.wire.messages import HasHandlers
+
+Topics = frozenset[int]
+
+# Only for a rolling upgrade with 0.13.0, which names no topics, and expects the same handlers everywhere.
+ALL_TOPICS: Final = 0
+
+SPREAD_S: Final = 0.5
+"""The longest time that a new handler waits until the members know of it."""
 
 
 class Handlers:
-    """Which of the linked replicas have handlers with `scope="one"`, in their own process or in a follower."""
+    """The topics of this replica and of the linked ones. `changes` counts the changes of any of them."""
 
-    def __init__(self, links: Mapping[int, Link], send: Callable[[Link, HasHandlers], None]) -> None:
-        self.are_own = False
-        self.are_in_followers = False
+    def __init__(self, links: Mapping[int, Link], ready: dict[int, None]) -> None:
+        self.own: Topics = frozenset()
+        self.of_followers: Topics = frozenset()
+        self.changes = 0
         self._links = links
-        self._send = send
+        self._ready = ready  # the links that have something to send
 
-    def note(self, *, are_own: bool, are_in_followers: bool) -> None:
-        """Set where this replica has handlers, and tell the members if that is news to them."""
-        had_any = self._has_any()
-        self.are_own = are_own
-        self.are_in_followers = are_in_followers
-        if self._has_any() != had_any:
+    def note(self, *, own: Topics, of_followers: Topics) -> None:
+        """Set the topics of this process and of its followers, and tell the members if that is news to them."""
+        before = self.own | self.of_followers
+        self.own = own
+        self.of_followers = of_followers
+        self.changes += 1
+        if own | of_followers != before:
             for link in self._links.values():
-                self._send(link, HasHandlers(not had_any))
+                self._tell(link)
 
     def met(self, link: Link) -> None:
         """Tell a newly linked member, which assumes that there are none."""
-        if self._has_any():
-            self._send(link, HasHandlers(any=True))
+        if self.own or self.of_followers:
+            self._tell(link)
 
-    def of_members(self) -> list[int]:
-        """The origins of the linked members that have some."""
-        return [link.hello.origin for link in self._links.values() if link.peer.has_handlers]
+    def heard(self, link: Link, message: HasHandlers) -> None:
+        """Note the topics of a member."""
+        link.peer.topics = frozenset(message.topics or [ALL_TOPICS] if message.any else ())
+        self.changes += 1
 
-    def _has_any(self) -> bool:
-        return self.are_own or self.are_in_followers
+    def spread(self) -> Callable[[], bool]:
+        """A function that says whether all linked members have received what was told until now."""
+        probes = {link: link.probe() for link in self._links.values()}
+        self._ready.update(dict.fromkeys(self._links))
+        return lambda: all(link.answers >= count or link.number not in self._links for link, count in probes.items())
+
+    def members_with(self, topic: int) -> list[int]:
+        """The origins of the linked members that take a share of `topic`."""
+        return [link.hello.origin for link in self._links.values() if _includes(link.peer.topics, topic)]
+
+    def _tell(self, link: Link) -> None:
+        topics = self.own | self.of_followers
+        link.send(encode(HasHandlers(bool(topics), tuple(sorted(topics)))))
+        self._ready[link.number] = None
+
+
+def _includes(topics: Topics, topic: int) -> bool:
+    return topic in topics or ALL_TOPICS in topics or (topic == ALL_TOPICS and bool(topics))

@@ -1,7 +1,7 @@
-"""Lets a follower on another host run the handlers with `scope="one"`, if its replica and that one's host have none.
+"""Chooses the follower that handles its replica's share of the events of a topic (`core.members.handlers`).
 
-Events are shared out among replicas. A replica that runs no code of the application leaves its share to the oldest
-follower with such a handler, its deputy. The rule is "deputy" (N17).
+A replica that has no handler for a topic leaves its share to its oldest follower with one, the deputy for that topic.
+The workers of its own host come first. The rule is "deputy" (N17).
 
 Decision: one deputy takes the whole share. Refused: a share for each follower, which would need a list of all followers
 on each of them, at every step of an autoscaler.
@@ -11,51 +11,63 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
+from crdtcache.core.members.handlers import ALL_TOPICS, Topics
 from crdtcache.core.replica import Replica
 from crdtcache.followers.protocol import messages
 from crdtcache.followers.protocol.served_followers import FollowerState
 
+_Shares = dict[int, list[int]]
 
-class Deputy:
-    """Appoints the deputy of `replica`, and tells it by `notify` among which replicas the events are shared out."""
+
+class Deputies:
+    """Appoints the deputies of `replica`, and tells them by `notify` among which replicas their topics are shared."""
 
     def __init__(self, replica: Replica, notify: Callable[[FollowerState, Sequence[object]], None]) -> None:
         self._replica = replica
         self._notify = notify
-        self._of_host: set[FollowerState] = set()  # the workers with such handlers; their host has its own deputy
-        self._remote: dict[FollowerState, None] = {}  # the other followers with such handlers, the oldest first
-        self._deputy: FollowerState | None = None
-        self._told: list[int] = []
+        self._topics: dict[FollowerState, Topics] = {}  # of the followers that have any, the oldest first
+        self._told: dict[FollowerState, _Shares] = {}
+        self._reviewed = 0  # the count of `Handlers.changes` at the last review
 
-    def note(self, follower: FollowerState, *, has_handlers: bool) -> None:
-        """Note whether a follower has such handlers."""
-        if not has_handlers:
-            self._of_host.discard(follower)
-            self._remote.pop(follower, None)
-        elif follower.same_host:
-            self._of_host.add(follower)
-        elif not follower.is_away:  # a worker in a failover (N14) serves the replica of its own host
-            self._remote[follower] = None
+    def note(self, follower: FollowerState, topics: Topics) -> None:
+        """Note the topics of a follower's handlers."""
+        # Only for a rolling upgrade with 0.13.0, whose worker in a failover (N14) serves the replica of its own host.
+        if topics and not (follower.runs_0_13 and follower.is_away):
+            self._topics[follower] = topics
+        elif self._topics.pop(follower, None) is None:
+            return
         handlers = self._replica.handlers
-        handlers.note(are_own=handlers.are_own, are_in_followers=bool(self._of_host or self._remote))
+        handlers.note(own=handlers.own, of_followers=frozenset().union(*self._topics.values()))
         self.review()
 
     def left(self, follower: FollowerState) -> None:
         """Forget a follower whose connection has ended, so that it is told nothing more."""
-        if follower is self._deputy:
-            self._deputy = None
-        self.note(follower, has_handlers=False)
+        self._told.pop(follower, None)
+        self.note(follower, frozenset())
 
     def review(self) -> None:
         """Tell the followers of a change. Call it before events are sent to them."""
-        if not self._remote and self._deputy is None:
+        if self._reviewed == self._replica.handlers.changes:
             return
+        self._reviewed = self._replica.handlers.changes
+        appointed = self._appoint()
+        for follower in self._told | appointed:
+            shares = appointed.get(follower, {})
+            # Only for a rolling upgrade with 0.13.0, whose workers are appointed by HOST.
+            if shares != self._told.get(follower) and not (follower.runs_0_13 and follower.same_host):
+                self._notify(follower, (messages.DEPUTY, shares.get(ALL_TOPICS, []), [*shares.items()]))
+        self._told = appointed
+
+    def _appoint(self) -> dict[FollowerState, _Shares]:
         handlers = self._replica.handlers
-        deputy = None if handlers.are_own or self._of_host else next(iter(self._remote), None)
-        origins = [] if deputy is None else [self._replica.origin, *handlers.of_members()]
-        if self._deputy is not None and self._deputy is not deputy:
-            self._notify(self._deputy, (messages.DEPUTY, []))
-        if deputy is not None and (deputy is not self._deputy or origins != self._told):
-            self._notify(deputy, (messages.DEPUTY, origins))
-        self._deputy = deputy
-        self._told = origins
+        taken = handlers.own
+        appointed = {}
+        for follower in sorted(self._topics, key=lambda each: (not each.same_host, not each.runs_0_13)):
+            topics = self._topics[follower] - taken
+            # Only for a rolling upgrade with 0.13.0, whose deputy takes all topics or none.
+            if taken and ALL_TOPICS in taken | topics:
+                continue
+            if topics:
+                appointed[follower] = {each: [self._replica.origin, *handlers.members_with(each)] for each in topics}
+                taken |= topics
+        return appointed

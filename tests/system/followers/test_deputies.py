@@ -132,7 +132,7 @@ def test_the_followers_of_a_replica_that_ends_go_on_without_a_second_deputy(site
 
 def test_a_slow_deputy_finishes_the_events_that_it_was_given(site):
     follower, may_go_on, handled = site.follower(site.a), threading.Event(), []
-    follower.on("set", lambda event: may_go_on.wait(20) and handled.append(event.key), scope="one")
+    follower.on("set", lambda event: may_go_on.wait(20) and handled.append(event.key), prefix="job", scope="one")
     follower.set_many({f"job{number}": 1 for number in range(20)})
     site.handle_on(site.a)
     eventually(lambda: not assembly_of(follower).roles.connection.upstream_link.deputy_among)
@@ -147,12 +147,48 @@ def test_the_workers_of_a_host_keep_its_share(host):
         link = assembly_of(job).roles.connection.upstream_link
         eventually(lambda: link.deputy_among)
         worker("cache.on('set', lambda event: cache.incr('handled', 100), prefix='job', scope='one') and 0")
-        eventually(lambda: worker("cache._assembly.state.cluster.handler_candidates()"))
+        eventually(lambda: worker("cache._assembly.roles.connection.upstream_link.deputy_among"))
         eventually(lambda: not link.deputy_among)  # until it has heard that, it handles its own writes too
         job["job1"] = 1
         assert eventually(lambda: job.get("handled")) == 100
         job.wait_handled()
         assert job["handled"] == 100
+
+
+@pytest.mark.parametrize("handlers", ["a", "b", "ab"])
+def test_the_replicas_with_a_handler_share_all_events_at_once(site, handlers):
+    for name in handlers:
+        site.handle_on(getattr(site, name))
+    keys = [f"job{number}" for number in range(40)]
+    site.a.set_many(dict.fromkeys(keys, 1))
+    assert site.a.wait_replicated(to="all", timeout=20).ok
+    assert site.a.wait_handled()
+    assert site.b.wait_handled()
+    assert sorted(key for key, _ in site.handled) == sorted(keys)
+
+
+@pytest.mark.parametrize("places", ["aa", "ab", "Aa", "Ab", "AB"])
+@pytest.mark.parametrize(("kind", "prefix"), [("set", "mail"), ("deleted", "job"), ("set", "")])
+def test_each_of_two_services_gets_all_its_events(site, places, kind, prefix):
+    """A capital letter is a replica, and a small one is a follower of it."""
+    shop, other = (site.follower(getattr(site, at)) if at.islower() else getattr(site, at.lower()) for at in places)
+    heard = []
+    other.on(kind, lambda event: heard.append(event.key), prefix=prefix, scope="one")
+    site.handle_on(shop)
+    assert site.write_jobs(site.b) == {shop.name}
+    keys = [f"{prefix}:{number}" for number in range(40)]
+    site.b.set_many(dict.fromkeys(keys, 1))
+    assert site.b.wait_replicated(to="all", timeout=20).ok
+    site.b.delete_many(keys)
+    eventually(lambda: sorted(key for key in heard if ":" in key) == sorted(keys))
+
+
+def test_the_workers_of_one_host_may_have_different_handlers(host):
+    with Worker(host, one_copy_per_host="process") as first, Worker(host, one_copy_per_host="process") as second:
+        first("cache.on('set', lambda event: cache.incr('jobs'), prefix='job:', scope='one') and 0")
+        second("cache.on('set', lambda event: cache.incr('mails'), prefix='mail:', scope='one') and 0")
+        first("cache.set_many({f'{kind}:{number}': 1 for kind in ('job', 'mail') for number in range(20)}) and 0")
+        eventually(lambda: first("[cache.get('jobs'), cache.get('mails')]") == [20, 20])
 
 
 def test_the_status_of_a_replica_counts_its_followers(site):

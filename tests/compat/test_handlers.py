@@ -1,0 +1,38 @@
+"""With the same handler with `scope="one"` everywhere, each event is handled once beside the last release."""
+# Only for a rolling upgrade with 0.13.0.
+
+from __future__ import annotations
+
+from contextlib import ExitStack
+
+import pytest
+
+from tests.compat.release import TOP
+from tests.compat.service import running
+from tests.waiting import eventually
+
+pytestmark = pytest.mark.slow
+SUBSCRIBE = "node.on('set', lambda event: node.incr(f'n:{event.key}'), prefix='job', scope='one') and 0"
+KEYS = [f"job{number}" for number in range(40)]
+
+
+@pytest.mark.parametrize("on_replicas", [True, False])
+@pytest.mark.parametrize("old", ["replica", "follower"])
+def test_each_event_is_handled_once(old, on_replicas, last_release):
+    with ExitStack() as stack:
+        first = stack.enter_context(running(last_release if old == "replica" else TOP))
+        seeds = [first("node.status()['address']")]
+        tree = last_release if old == "follower" else TOP
+        follower = stack.enter_context(running(tree, peers=seeds, follow=True, listen=None))
+        follower(SUBSCRIBE)
+        if on_replicas:
+            first(SUBSCRIBE)
+        second = stack.enter_context(running(TOP, peers=seeds))
+        assert second("node.wait_ready(20)")
+        second(SUBSCRIBE)
+        second(f"node.set_many(dict.fromkeys({KEYS}, 1)) and 0")
+        counts = f"[node.get(f'n:{{key}}') for key in {KEYS}]"
+        eventually(lambda: None not in second(counts))
+        for node in (follower, first, second):
+            assert node("node.wait_handled() and node.wait_replicated(to='all', timeout=20).ok")
+        assert second(counts) == [1] * len(KEYS)
