@@ -17,7 +17,6 @@ from crdtcache.core.wire.replica_calls import Fields
 from crdtcache.followers.connection import Connection
 from crdtcache.followers.framed_socket import FramedSocket
 from crdtcache.followers.protocol.calls import AnyCall
-from crdtcache.followers.protocol.lost_writes import MAY_BE_LOST
 from crdtcache.process.platforms import now
 
 HOLD_S: Final = 0.25
@@ -76,8 +75,7 @@ def collect_losses(connection: Connection, *, may_stay: bool) -> Check:
 
 def _keep_loss(connection: Connection, reply: Fields) -> None:
     """The upstream reports a loss only once, and that report was meant for the next wait of a caller."""
-    _, _, _, _, why = reply[:5]
-    if MAY_BE_LOST in why:
+    if replica_calls.cause_in(reply) is replica_calls.Cause.LOST:
         with connection.lock:
             connection.follower.queue.unreported.add()
 

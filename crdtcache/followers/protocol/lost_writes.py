@@ -10,14 +10,11 @@ increment also fails one wait of the thread or task that made it, since another 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, TypeAlias
+from typing import TypeAlias
 from weakref import WeakSet
 
 Caller: TypeAlias = Callable[[], object]
 """A weak reference to the thread or task that has made a write."""
-
-MAY_BE_LOST: Final = "writes may be lost"
-"""The words by which a failed wait reports a loss. Followers look for them in the replies of all releases."""
 
 
 class LostWrites:

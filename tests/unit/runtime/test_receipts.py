@@ -9,6 +9,7 @@ import pytest
 
 from crdtcache import Node, Version, WouldBlock
 from crdtcache.cache.interfaces.cluster_view import Reach
+from crdtcache.core.wire.replica_calls import Cause, cause_in
 from tests.memory import MemoryCluster
 
 
@@ -136,3 +137,19 @@ def test_a_wait_for_some_regions_names_none_of_another(to: Reach, silent: list[s
         cluster[0]["k"] = 1
         why = cluster[0].wait_replicated(to=to, timeout=0).why
         assert [name for name in ("us-1", "eu-2") if name in why] == silent
+
+
+@pytest.mark.parametrize(
+    ("reply", "cause"),
+    [
+        (["in other words", 2], Cause.LOST),
+        (["to=3, and writes may be lost", 0], Cause.OTHER),
+        (["of a later release", 99], Cause.OTHER),
+        (["2 of this follower's writes may be lost: too large"], Cause.LOST),
+        (["a large value is still on its way to b"], Cause.ARRIVING),
+        (["to=3, and only 1 other node is known to be up"], Cause.TOO_FEW),
+        (["not yet heard from b"], Cause.OTHER),
+    ],
+)
+def test_the_words_of_a_reply_count_only_if_it_has_no_cause(reply, cause):
+    assert cause_in([False, [], [], 0.0, *reply]) is cause
