@@ -131,3 +131,12 @@ def faults_0_4_0(node: Node) -> list[str]:
         for place in ("evicted", "recent")
     }
     return [f"{place}: {found}" for place, found in seen.items() if found != ["valid", None, "held", "regional"]]
+
+
+def refusal(node: Node) -> str:
+    """The text of the `JoinRefused` that a wait for the node raises, or ""."""
+    try:
+        node.wait_ready(20)
+    except crdtcache.JoinRefused as error:
+        return str(error)
+    return ""
