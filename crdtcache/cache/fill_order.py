@@ -28,6 +28,7 @@ from crdtcache.cache.writing import Writer
 from crdtcache.config.times_and_sizes import MISSING, Missing
 from crdtcache.core.clock import COUNTER_BITS, STEP, Reading, stamp_ms
 from crdtcache.core.entry import AS_OF, DEAD, EXPIRES, STAMP, STATE, VALUE, Entry, Key, Value, Version, is_pinned
+from crdtcache.core.map.crossed_changes import changed_at
 from crdtcache.core.map.internal_keys import is_tag
 from crdtcache.core.map.load_order import FILL, FILL_AFTER_REMOVAL, FILL_AT_REMOVAL
 from crdtcache.core.table.budget import weight
@@ -135,9 +136,9 @@ class FillOrder:
                 return True
         if self.is_counter(fill.key):
             return fill.yields
-        if entry is None or entry[AS_OF] <= missed.began:
+        if entry is None or changed_at(entry) <= missed.began:
             return False
-        if fill.yields:
+        if fill.yields or changed_at(entry) != entry[AS_OF]:  # a change that has lost has arrived since
             return True
         if entry[STATE] == DEAD and not entry[EXPIRES]:
             return _removed_at(entry) > missed.began
@@ -192,14 +193,14 @@ def _removed_at(entry: Entry | None) -> int:
     if entry is None or entry[STATE] != DEAD or entry[EXPIRES]:
         return 0
     if entry[STAMP]:
-        return entry[AS_OF]
+        return changed_at(entry)
     clear = entry[VALUE]
     return clear[0] if isinstance(clear, tuple) else 0
 
 
 def _has_ended(key: Key, entry: Entry | None, missed: Missed) -> bool:
     """Whether the tag or guard `key` was invalidated since the miss. Its creation has the time of the change before."""
-    if entry is None or not entry[STAMP] or not missed.precedes(entry[AS_OF]):
+    if entry is None or not entry[STAMP] or not missed.precedes(changed_at(entry)):
         return False
     is_renewed_guard = not is_tag(key) and entry[STATE] != DEAD and entry[AS_OF] == entry[STAMP]
     return not is_renewed_guard

@@ -12,9 +12,10 @@ from __future__ import annotations
 from collections import OrderedDict
 
 from crdtcache.core.clock import COUNTER_BITS, STEP, Clock, Reading
-from crdtcache.core.entry import AS_OF, STAMP, Entry, Key
+from crdtcache.core.entry import AS_OF, DEAD, EXPIRES, STAMP, STATE, Entry, Key, is_pinned
 from crdtcache.core.map.clears import Clears
 from crdtcache.core.map.counters import Counters
+from crdtcache.core.map.crossed_changes import Crossings, changed_at
 from crdtcache.core.map.internal_keys import TAG, cleared_namespace_of
 from crdtcache.core.table.table import Table
 from crdtcache.tuning import Tuning
@@ -61,6 +62,7 @@ class LoadOrder:
         # Whether the last change of each forgotten key is recorded. A load uses that record to notice that its key
         # was invalidated meanwhile. It is off until a load may need it.
         self.needed = False
+        self.crossings = Crossings(tuning.max_drift_ms)
 
     def began(self, key: Key, reading: Reading, *, writes: bool = False) -> int:
         """The `as_of` of a load of `key` that begins now: above every change that is known here, and below the next.
@@ -109,6 +111,11 @@ class LoadOrder:
     def latest(self, key: Key) -> int:
         """The `as_of` of the latest change of `key` that is stored here, clears included; 0 for none."""
         entry = self._table.entries.get(key)
+        return max(changed_at(entry) if entry is not None else 0, self._clears.version_for(key)[0])
+
+    def written(self, key: Key) -> int:
+        """As `latest`, but a crossing (A6) is no change."""
+        entry = self._table.entries.get(key)
         return max(entry[AS_OF] if entry is not None else 0, self._clears.version_for(key)[0])
 
     def changed(self, key: Key) -> int:
@@ -118,7 +125,36 @@ class LoadOrder:
             forgotten = self._of_tags
         elif forgotten is None:
             forgotten = self._forgotten(key)
-        return max(entry[AS_OF] if entry is not None else 0, self._clears.version_for(key)[0], forgotten, self._of_all)
+        clear_version = self._clears.version_for(key)
+        if self.crossings.of_keys or self.crossings.of_clears:
+            forgotten = max(forgotten, self.crossings.least_as_of(key, clear_version))
+        return max(changed_at(entry) if entry is not None else 0, clear_version[0], forgotten, self._of_all)
+
+    def cross(self, key: Key, reading: Reading) -> None:
+        """Refuse the running loads of `key`. Rule: "crossed changes" (A6)."""
+        least = self.crossings.note(self.crossings.of_keys, key, self.changed(key))
+        self._clock.issue(reading.wall_ms, least)
+        if key not in self._table.entries:
+            self.latest_forgotten = max(self.latest_forgotten, least)
+
+    def cross_clear(self, version: tuple[int, int], reading: Reading) -> None:
+        """As `cross`, for all keys whose latest change is the clear with this `version`."""
+        least = self.crossings.note(
+            self.crossings.of_clears, version, self.crossings.of_clears.get(version, version[0])
+        )
+        self._clock.issue(reading.wall_ms, least)
+        self.latest_forgotten = max(self.latest_forgotten, least)
+
+    def is_outdated(self, key: Key, loaded: Entry, wall_ms: int) -> bool:
+        """Whether a follower has begun the load of `loaded` before a crossing (A6)."""
+        crossings = self.crossings
+        if not (crossings.of_keys or crossings.of_clears) or loaded[AS_OF] == loaded[STAMP] or is_pinned(loaded):
+            return False
+        stored = self._table.entries.get(key)
+        has_ended = stored is not None and (stored[STATE] == DEAD or 0 < stored[EXPIRES] <= wall_ms)
+        if stored is not None and has_ended and changed_at(stored) == stored[AS_OF]:
+            return False  # that entry has hidden the crossing from the follower, whose write may be an `add`
+        return loaded[AS_OF] < crossings.least_as_of(key, self._clears.version_for(key))
 
     def known(self, key: Key) -> int:
         """The `as_of` of the latest change of `key`, including forgotten changes and increments."""
@@ -151,12 +187,14 @@ class LoadOrder:
 
     def note_join(self, wall_ms: int) -> None:
         """This replica begins to hear of changes. It will never see the tombstones that others have collected."""
+        self.crossings.joined = wall_ms << COUNTER_BITS
         self._of_tags = max(self._of_tags, (wall_ms - self._tuning.min_dead_age_ms) << COUNTER_BITS)
 
     def set_back(self, last: int) -> None:
         """After the clock was set back to `last`, treat every forgotten change as made at that time."""
         self._shares.clear()
         self.loaded.clear()
+        self.crossings = Crossings(self._tuning.max_drift_ms)
         self._of_any = self._of_all = self._of_tags = self.latest_forgotten = last
 
     def _share_of(self, key: Key) -> int:
@@ -201,7 +239,7 @@ def ending(
         # The write-through (A3) function ran too long. A load that began meanwhile may have read the old value from the
         # source, and would beat this result.
         return None
-    stamp = clock.issue(reading.wall_ms, old[STAMP] if old is not None else 0)
+    stamp = clock.issue(reading.wall_ms, max(old[STAMP], changed_at(old)) if old is not None else 0)
     if as_of > stamp:
         # The clock was set back during the load, so stamps no longer show which changes came after its start.
         return None

@@ -9,7 +9,7 @@ from itertools import islice
 
 from crdtcache.core.clock import PIN
 from crdtcache.core.entry import COUNT, DEAD, EXPIRES, GHOST, LIVE, LOADING, STAMP, STATE, VALUE, Packed, as_session
-from crdtcache.core.map.clears import _belongs
+from crdtcache.core.map.clears import is_in_namespace
 from crdtcache.core.map.internal_keys import text_of
 from crdtcache.core.table import new_table
 from crdtcache.core.table.merkle_digest import GROUPS, LEAF, ROOT
@@ -172,7 +172,7 @@ class TablePair:
             rng.choice(["n1", "n2:0", "é", ""]),
             (self.now << 16 | rng.randrange(99), rng.choice([1, 2])),
         )
-        self.same(lambda table: table.hide_cleared(name, clear_version, lambda key: _belongs(name, key)))
+        self.same(lambda table: table.hide_cleared(name, clear_version, lambda key: is_in_namespace(name, key)))
 
     def reorder_all(self, rng):
         choice, size = rng.randrange(6), rng.choice([0, 100])

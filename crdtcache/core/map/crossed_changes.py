@@ -1,0 +1,118 @@
+"""Keeps a slow clock from undoing an invalidation. Rule: "crossed changes" (A6).
+
+    0 ms    `a` changes a row, and deletes its key at the stamp 100
+    2 ms    `a` loads the row, which is ordered just after 100
+    10 ms   `b` changes the row again. Its clock is 30 ms slow, so it deletes the key at 80
+    50 ms   that delete reaches `a`, and loses, although the load has not seen it
+
+Two changes of a key have crossed if the one with the earlier stamp arrives last. Stamps cannot tell which was made
+last. So the replica ends the loads that its processes have begun between the two arrivals, and orders new ones later.
+
+Decision: it ends only the version that it stores. Refused: a new delete, which would also beat the sets and locks that
+are on their way. Refused: a short life for each result that follows a change, which doubles the loads of a hot key.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections import OrderedDict
+from collections.abc import Iterator, Mapping
+from typing import Final, TypeVar
+
+from crdtcache.core.clock import COUNTER_BITS, PIN, REPEATED, STEP
+from crdtcache.core.entry import (
+    AS_OF,
+    DEAD,
+    LOADING,
+    STAMP,
+    STATE,
+    TOUCH,
+    VALUE,
+    Entry,
+    Key,
+    is_guard,
+    is_pinned,
+    is_session,
+)
+from crdtcache.core.map.clears import is_in_namespace
+from crdtcache.core.map.internal_keys import RESERVED, TAG, begins_with, cleared_namespace_of, counter_of, is_tag
+from crdtcache.core.map.replication_log import Log
+
+_MOST_NOTED: Final = 4_096
+_MOST_SCANNED: Final = 256  # of each origin's writes after a clear
+_Name = TypeVar("_Name")
+
+
+class Crossings:
+    """Remembers the latest crossings, each by the least `as_of` that a load needs to show that it began afterwards."""
+
+    def __init__(self, max_drift_ms: int) -> None:
+        self.of_keys: OrderedDict[Key, int] = OrderedDict()
+        self.of_clears: OrderedDict[tuple[int, int], int] = OrderedDict()  # by the version of the clear that has won
+        self.joined = 0  # the stamp at which this replica began to hear of changes
+        self._drift = max_drift_ms << COUNTER_BITS
+
+    def is_crossing(self, change: int, known: int) -> bool:
+        """Whether a `change` that arrives now loses to one as of `known`, and may yet have been made after it."""
+        return change | (STEP - 1) < known < change + self._drift and change + self._drift > self.joined
+
+    def note(self, notes: OrderedDict[_Name, int], name: _Name, known: int) -> int:
+        """Record in `notes` that the loads which follow the change as of `known` are outdated. Returns the note."""
+        notes.pop(name, None)
+        notes[name] = least = (known | (STEP - 1)) + 1
+        if len(notes) > _MOST_NOTED:
+            notes.popitem(last=False)
+        return least
+
+    def least_as_of(self, key: Key, clear_version: tuple[int, int]) -> int:
+        """The `as_of` below which a load of `key` is outdated; 0 if its changes have not crossed."""
+        return max(self.of_keys.get(key, 0), self.of_clears.get(clear_version, 0))
+
+    def later_writes(
+        self, log: Log, last: Mapping[int, int], name: str | None, clear: int
+    ) -> Iterator[tuple[Key | None, tuple[int, int]]]:
+        """The keys and versions of the writes that may cross a `clear` of the namespace `name`, or of all keys."""
+        for origin in [origin for origin, stamp in last.items() if stamp > clear]:
+            stamps, keys, _, _ = log.records(origin)
+            start = bisect_right(stamps, clear)
+            end = min(start + _MOST_SCANNED, bisect_right(stamps, clear + 2 * self._drift))
+            yield from [(keys[at], (stamps[at], origin)) for at in range(start, end) if _overlaps(name, keys[at])]
+
+
+def _overlaps(name: str | None, key: Key | None) -> bool:
+    if name is None or key is None:
+        return True
+    other = cleared_namespace_of(key)
+    if other is None:
+        return is_in_namespace(name, key)
+    return f"{name}:".startswith(f"{other}:") or f"{other}:".startswith(f"{name}:")
+
+
+def changed_at(entry: Entry) -> int:
+    """The time after which a load that follows `entry` is ordered: its `as_of`, or that of a crossing since."""
+    return entry[TOUCH] if entry[TOUCH] % STEP == REPEATED else entry[AS_OF]
+
+
+def is_change(as_of: int, stamp: int) -> bool:
+    """Whether a write says that the source has changed, as a set, a delete and a write-through (A3) do."""
+    return as_of == stamp or not (as_of % STEP or stamp % STEP == REPEATED)
+
+
+def may_be_followed(key: Key, stored: Entry | None) -> bool:
+    """Whether `stored` may be a result, or may precede one. The entries of locks and sessions, for example, are not."""
+    is_internal = counter_of(key) is not None or begins_with(key, RESERVED)
+    if is_internal or (is_tag(key) and key == TAG):
+        return False
+    if stored is None or is_tag(key):
+        return True
+    value = stored[VALUE]
+    if stored[STATE] == DEAD:
+        return not (is_pinned(stored) or (value.__class__ is tuple and value[0] % STEP == PIN))
+    if stored[STATE] == LOADING:
+        return value is None
+    return stored[AS_OF] < stored[STAMP] and not (is_pinned(stored) or is_session(stored))
+
+
+def is_relied_on(key: Key, stored: Entry) -> bool:
+    """Whether the loads of this host may depend on `stored`, whoever has written it."""
+    return is_tag(key) or is_guard(stored) or stored[STATE] == LOADING

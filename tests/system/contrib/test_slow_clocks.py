@@ -1,0 +1,139 @@
+"""One host changes a row and caches it. A host with a slow clock changes it again before it has heard of that."""
+
+import time
+from contextlib import contextmanager
+
+import pytest
+
+from crdtcache.contrib.middleware import CrdtCacheWSGI
+from crdtcache.testing import Simulation, sleep
+
+ROLES = pytest.mark.parametrize("one_copy_per_host", ["process", False])
+
+
+class Shop:
+    def __init__(self, cache, rows):
+        self.cache = cache
+        self.rows = rows
+        self.app = CrdtCacheWSGI(lambda environ, _: [environ["view"](self)], cache)
+        self.price = cache.cached(ttl="1h", key="price:{item}", tags=["item:{item}"], stale_ttl="1h")(self.query)
+
+    def query(self, item, takes):
+        row = self.rows[item]
+        self.rows["queries"] += 1
+        time.sleep(takes)
+        return row
+
+    def by_hand(self, item, takes):
+        if (row := self.cache.get(f"price:{item}")) is None:
+            row = self.query(item, takes)
+            self.cache.set(f"price:{item}", row)
+        return row
+
+    def serve(self, view, method="GET"):
+        [result] = self.app({"REQUEST_METHOD": method, "PATH_INFO": "/", "view": view}, None)
+        return result
+
+
+READS = {
+    "function": lambda shop, item, takes: shop.price(item, takes),
+    "fill": Shop.by_hand,
+    "get_or_set": lambda shop, item, takes: shop.cache.get_or_set(f"price:{item}", lambda: shop.query(item, takes)),
+}
+ENDINGS = {
+    "delete": lambda shop, item: shop.cache.delete(f"price:{item}"),
+    "invalidate": lambda shop, item: shop.price.invalidate(item, 0),
+    "tag": lambda shop, item: shop.cache.invalidate_tags(f"item:{item}"),
+    "kept tag": lambda shop, item: shop.cache.invalidate_tags(f"item:{item}", keep_stale=True),
+    "namespace": lambda shop, _: shop.cache.namespace("price").clear(),
+    "clear": lambda shop, _: shop.cache.clear(),
+}
+CASES = [
+    ("function", "invalidate", "invalidate"),
+    ("function", "tag", "tag"),
+    ("function", "kept tag", "kept tag"),
+    ("function", "namespace", "namespace"),
+    ("function", "namespace", "invalidate"),
+    ("function", "invalidate", "clear"),
+    ("get_or_set", "delete", "delete"),
+    ("get_or_set", "delete", "namespace"),
+    ("get_or_set", "clear", "delete"),
+    ("get_or_set", "clear", "clear"),
+    ("fill", "delete", "delete"),
+    ("fill", "delete", "namespace"),
+    ("fill", "namespace", "delete"),
+    ("fill", "namespace", "namespace"),
+]
+
+
+@contextmanager
+def two_shops(one_copy_per_host, behind_s):
+    rows = {"queries": 0}
+    with Simulation(lambda cache: Shop(cache, rows), 2, one_copy_per_host=one_copy_per_host) as sim:
+        sim.fault("delay", sim.hosts[1], 600, by=0.02)
+        sim.fault("skew", sim.hosts[1], 600, by=-behind_s)
+        sleep(2)
+        yield sim, rows
+
+
+@ROLES
+@pytest.mark.parametrize("takes", [0, 0.2], ids=["stored", "running"])
+@pytest.mark.parametrize("behind_s", [0.03, 0.45])
+def test_the_second_invalidation_holds_and_costs_one_load(one_copy_per_host, takes, behind_s):
+    def change(host, ending, row):
+        rows[item] = row
+        return sim.request(Shop.serve, lambda shop: ENDINGS[ending](shop, item), "POST", at=host)
+
+    def view(seconds):
+        return lambda shop: READS[read](shop, item, seconds)
+
+    wrong = []
+    with two_shops(one_copy_per_host, behind_s) as (sim, rows):
+        quick, slow = sim.hosts
+        for item, (read, first, second) in enumerate(CASES):
+            rows[item] = 0
+            sim.call(Shop.serve, view(0), at=quick)
+            sleep(1.5)
+            change(quick, first, 1)
+            sleep(0.002)
+            sim.request(Shop.serve, view(takes), at=quick)
+            sleep(0.003)
+            change(slow, second, 2)
+            sleep(0.3)
+            rows["queries"] = 0
+            seen = []
+            for host in sim.hosts * 3:
+                seen.append(sim.call(Shop.serve, view(0), at=host))
+                sleep(0.3)
+            if {*seen} != {2} or rows["queries"] != 1:
+                wrong.append((read, first, second, seen, rows["queries"]))
+    assert not wrong
+
+
+@ROLES
+@pytest.mark.parametrize("call", ["set", "add"])
+def test_a_write_that_follows_two_crossed_deletes_is_kept(one_copy_per_host, call):
+    with two_shops(one_copy_per_host, 0.03) as (sim, rows):
+        rows[0] = 0
+        sim.call(lambda shop: shop.price(0, 0), at=sim.hosts[0])
+        for pause_s, at in (0.05, 0), (0.05, 1), (3, 0):
+            key = f"code:{pause_s}:{at}"
+            for host in sim.hosts:
+                sim.request(lambda shop, key=key: shop.cache.delete(key), at=host)
+            sleep(pause_s)
+            assert sim.call(lambda shop, key=key: getattr(shop.cache, call)(key, 7), at=sim.hosts[at])
+            sleep(1)
+            assert [sim.call(lambda shop, key=key: shop.cache.get(key), at=host) for host in sim.hosts] == [7, 7]
+
+
+@ROLES
+def test_a_value_that_is_set_right_after_its_delete_outlives_a_crossing(one_copy_per_host):
+    with two_shops(one_copy_per_host, 0.03) as (sim, rows):
+        rows[0] = 0
+        quick, slow = sim.hosts
+        for host in sim.hosts:
+            sim.call(lambda shop: shop.price(0, 0), at=host)
+        sim.request(lambda shop: (shop.cache.delete("motto"), shop.cache.set("motto", "new")), at=quick)
+        sim.request(lambda shop: shop.cache.delete("motto"), at=slow)
+        sleep(1)
+        assert [sim.call(lambda shop: shop.cache.get("motto"), at=host) for host in sim.hosts] == ["new", "new"]
