@@ -16,7 +16,7 @@ another region replaces it, a reservation keeps the key taken (`map.reservations
 
 With `confirm="all"`, the members of all regions vote, and none is skipped (`reaches_all_regions`).
 
-Decision: no message of its own, so nodes of earlier releases take part as voters. In a region, a member that does not
+Decision: no message of its own, because an ack already is a vote. In a region, a member that does not
 answer in time is skipped: each side of a split has a winner.
 """
 
