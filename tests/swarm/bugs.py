@@ -205,6 +205,20 @@ BUGS = {
         ("the later write wins", "a log-out is final", "an invalidation beats an older load", *_STALE),
         suited.shares_memory,
     ),
+    "ack-leaves-the-former-value": Bug(
+        "crdtcache.core.map.lwwmap.LWWMap._hide_all_before",
+        lambda *_: None,
+        ("a confirmed write holds", "the later write wins"),
+        bool,
+        "close_writes",
+    ),
+    "slow-clock-undoes-invalidation": Bug(
+        "crdtcache.core.map.lwwmap.LWWMap.note_change",
+        lambda *_: None,
+        ("an invalidation beats an older load",),
+        bool,
+        "close_invalidations",
+    ),
     "extension-undoes-log-out": Bug(
         "crdtcache.followers.protocol.extensions.touch_with_tags",
         _extend_by_a_write,

@@ -14,6 +14,7 @@ from random import Random
 
 from tests.swarm import (
     bad_link,
+    close_changes,
     events,
     false_evidence,
     filling,
@@ -52,11 +53,11 @@ _KEY_GC = {"max_bytes": 160_000}
 _ROUND = 16
 _TURNS = {
     2: [events.bulk_job],
-    4: [events.full_disk],
+    4: [events.full_disk, close_changes.close_writes],
     5: [following.following_hosts],
     6: [strains.large_values, strains.busy_views, strains.reloads],
     9: [outages.slow_start],
-    10: [events.join_from_a_copy],
+    10: [events.join_from_a_copy, close_changes.close_invalidations],
     14: [outages.without_a_neighbour],
 }
 _TOURS = (0, 1, 7, 8, 13)

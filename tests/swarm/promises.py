@@ -250,6 +250,14 @@ class Promises:
             return False
         return self._has_spread(write, read) or self._has_bootstrapped(read, write)
 
+    def has_confirmed(self, host: str, write: Call) -> bool:
+        """Whether `write` has waited for the ack of `host`."""
+        return host in self._acknowledged(write)
+
+    def follows(self, call: Call, write: Call) -> bool:
+        """Whether `call` began after its host had confirmed `write`. No error of a clock excuses it then."""
+        return self.has_confirmed(call.host, write) and self.must_see(call, write)
+
     def must_see_or_miss(self, read: Call, write: Call) -> bool:
         """Whether only an outage of its host can keep `write` from `read`, whose worker then has no lease."""
         if self.set_up.one_copy_per_host != "process" or read.began < write.ended + SPREAD_S:

@@ -50,14 +50,25 @@ def checks(calls, promises):
         yield from reuses(read, calls, promises)
         revision, queried = read.result
         for change in answered(calls, "change", "clear", key=read.key):
-            # Clocks order a load and an invalidation of different processes, as they order two writes.
-            is_a_tie = 0 <= change.began - queried <= 2 * promises.clock_error(change.ended)
+            is_a_tie = _may_await_a_repeat(read, change, queried, promises)
             if change.name == "change" and _awaits_a_recheck(read, change, calls):
                 continue
             if promises.must_see(read, change) and not is_a_tie:
                 yield Check(_RULES[change.name], revision >= change.result, (change, read))
             elif promises.must_see_or_miss(read, change) and not is_a_tie and not joins_a_run(read, calls):
                 yield Check("no result is kept without a lease", revision >= change.result, (change, read))
+
+
+def _may_await_a_repeat(read, change, queried, promises):
+    """Whether the host of a load that the clocks have put after `change` may not have ended it yet.
+
+    That is never so once all hosts have confirmed `change` (core/RULES.md, A6).
+    """
+    if not 0 <= change.began - queried <= 2 * promises.clock_error(change.ended):
+        return False
+    if all(promises.has_confirmed(host, change) for host in promises.hosts):
+        return False
+    return read.began < change.ended + SPREAD_S or bool(promises.troubles(change.began, read.ended))
 
 
 def _awaits_a_recheck(read, change, calls):
