@@ -23,7 +23,7 @@ from crdtcache.contrib._sqlalchemy.locks import RowLock
 from crdtcache.contrib._sqlalchemy.needed_parts import MERGED
 from crdtcache.contrib._sqlalchemy.rereading import was_attached
 from crdtcache.contrib._sqlalchemy.statements import effect_of
-from crdtcache.contrib._sqlalchemy.watcher import Watcher, watch_sessions, watcher_of, watchers_of
+from crdtcache.contrib._sqlalchemy.watcher import watch_sessions, watcher_of, watchers_of
 
 _starting: Final = threading.RLock()
 
@@ -41,15 +41,13 @@ def rows_of(session: Any) -> AttachedRows:
 
 def listen() -> None:
     """Watch all sessions from now on."""
-    with _starting:
-        if not Watcher.is_listening:
-            event.listen(Session, "detached_to_persistent", _added, raw=True)
-            event.listen(Session, "before_flush", _before_flush)
-            event.listen(Session, "after_flush", _flushed)
-            event.listen(Session, "after_flush_postexec", _after_flush)
-            event.listen(Session, "before_commit", _before_commit)
-            event.listen(Session, "after_soft_rollback", _after_rollback)
-            watch_sessions()
+    event.listen(Session, "detached_to_persistent", _added, raw=True)
+    event.listen(Session, "before_flush", _before_flush)
+    event.listen(Session, "after_flush", _flushed)
+    event.listen(Session, "after_flush_postexec", _after_flush)
+    event.listen(Session, "before_commit", _before_commit)
+    event.listen(Session, "after_soft_rollback", _after_rollback)
+    watch_sessions()
 
 
 def may_be_firing() -> bool:

@@ -2,8 +2,9 @@
 
 Statements are taken from the connection, which sees them all, however they were written.
 
-Decision: nothing listens until the program needs it, because each listener slows all sessions down. A transaction that
-is open at that moment may have done anything.
+Decision: the listeners for statements are those of the dialect. A single one on the engine would make each connection
+set up all its events, which takes half as long as a quick query. A transaction that began before the listeners may have
+done anything.
 """
 
 from __future__ import annotations
@@ -18,10 +19,12 @@ from sqlalchemy.orm import Session
 from crdtcache.contrib._sqlalchemy.attached_rows import AttachedRows, TransactionSoFar
 from crdtcache.contrib._sqlalchemy.filters import has_filter, mark_objects_of
 from crdtcache.contrib._sqlalchemy.locks import RowLock
-from crdtcache.contrib._sqlalchemy.statements import effect_of
+from crdtcache.contrib._sqlalchemy.statements import SqlEffect, effect_of
+from crdtcache.loading.runs import inside
 from crdtcache.loading.transactions.tracking import Transaction
 from crdtcache.values.libraries.sqlalchemy_rows import has_rows
 
+_READ: Final = SqlEffect.READ
 _NAME: Final = "_crdtcache_watcher"  # a session has one, and a connection a tuple of them
 
 
@@ -52,9 +55,8 @@ class FollowedTransaction(Transaction):
 class Watcher:
     """What is known of one session."""
 
-    is_listening: ClassVar[bool] = False
-    #: Whether `follow_sessions` was called.
-    follows: ClassVar[bool] = False
+    #: Whether `follow_sessions` was called, as it is for the first mapped object that passes through the cache.
+    sees_objects: ClassVar[bool] = False
 
     def __init__(self, session: Any) -> None:
         self.session: weakref.ref[Any] = weakref.ref(session)
@@ -68,27 +70,32 @@ class Watcher:
 
     def watch(self, connection: Any) -> None:
         """See the statements of `connection` from now on."""
-        others = [each for each in watchers_of(connection) if each is not self and each.session() is not None]
+        others = watchers_of(connection)
+        if others:
+            others = tuple(each for each in others if each is not self and each.session() is not None)
         setattr(connection, _NAME, (*others, self))
 
     def before_statement(self, connection: Any, sql: str, values: object, context: Any) -> None:
         """Note a statement that is about to run."""
+        effect = effect_of(sql, context)
         if self.transaction is not None:
             self.transaction.note(sql)
-        effect = effect_of(sql, context)
         if self.rows is None:
-            if self.progress.note(effect):
+            if effect is not _READ and self.progress.note(effect):
                 self.progress.note_lock(RowLock(sql, values, None, connection.dialect, effect, context))
         elif self.rows.is_rereading:
             return
         else:
             self.rows.before_statement(effect)  # it notes the statement once that has succeeded
-        if has_filter(context) and (session := self.session()) is not None:
+        if (Watcher.sees_objects or inside.get()) and has_filter(context) and (session := self.session()) is not None:
             mark_objects_of(session)
 
     def end(self) -> None:
         """Note that the outermost transaction has ended."""
-        self.progress = TransactionSoFar()
+        if self.rows is None and self.progress.takes_cached_rows():
+            self.progress.is_committing = False  # nothing else has changed, and most transactions only read
+        else:
+            self.progress = TransactionSoFar()
         if self.rows is not None:
             self.rows.progress = self.progress
         transaction, self.transaction = self.transaction, None
@@ -99,11 +106,14 @@ class Watcher:
 
 def watch_sessions() -> None:
     """Add the watcher's listeners. `events.listen` does that once."""
-    event.listen(Engine, "before_cursor_execute", _before_statement)
+    event.listen(Engine, "do_execute", _before_statement)
+    event.listen(Engine, "do_executemany", _before_statement)
+    event.listen(
+        Engine, "do_execute_no_params", lambda cursor, sql, context: _before_statement(cursor, sql, (), context)
+    )
     event.listen(Session, "after_transaction_end", _ended)
     event.listen(Session, "after_begin", _connected)
     event.listen(Session, "after_transaction_create", _created)
-    Watcher.is_listening = True
 
 
 def watcher_of(session: Any, unused: object = None) -> Watcher:
@@ -118,12 +128,9 @@ def watcher_of(session: Any, unused: object = None) -> Watcher:
             if connection is not unused:
                 watcher.progress.has_unseen_part = watcher.progress.began_unwatched = True
                 watcher.watch(connection)
+                watcher.transaction = FollowedTransaction(watcher)
+                watcher.transaction.wrote = True
     return watcher
-
-
-def known_watcher(session: Any) -> Watcher | None:
-    """The watcher of `session`, if that has one yet."""
-    return getattr(session, _NAME, None)
 
 
 def watchers_of(connection: Any) -> tuple[Watcher, ...]:
@@ -139,8 +146,7 @@ def _is_flush(transaction: Any) -> bool:
 def _created(session: Any, created: Any) -> None:
     watcher = watcher_of(session)
     if created.parent is None:
-        if Watcher.follows:
-            watcher.transaction = FollowedTransaction(watcher)
+        watcher.transaction = FollowedTransaction(watcher)
         if isinstance(session.bind, Connection):
             watcher.progress.has_unseen_part = session.bind.in_transaction()
             watcher.watch(session.bind)
@@ -154,8 +160,9 @@ def _connected(session: Any, _transaction: object, connection: Any) -> None:
     watcher_of(session, unused=connection).watch(connection)
 
 
-def _before_statement(connection: Any, _cursor: object, sql: str, values: object, context: Any, _many: bool) -> None:
-    for watcher in watchers_of(connection):
+def _before_statement(_cursor: object, sql: str, values: object, context: Any) -> None:
+    connection = getattr(context, "root_connection", None)
+    for watcher in getattr(connection, _NAME, ()):
         watcher.before_statement(connection, sql, values, context)
 
 

@@ -38,6 +38,8 @@ def note_attached(state: Any) -> None:
 
 def note_commit() -> None:
     """Warn of the caller's changes that no session has seen."""
+    if not _unsaved:
+        return
     for (kind, *_), attributes in _unsaved.pop(owner(), {}).items():
         for attribute in sorted(attributes):
             _warn(kind.__name__, attribute)

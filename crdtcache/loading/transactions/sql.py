@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import functools
 import re
-from typing import Final
+from typing import Final, NamedTuple
 
 _FIRST_WORD: Final = re.compile(r"(?:[\s(]|--[^\n]*\n|/\*.*?\*/)*+(\w+)", re.DOTALL)
 _READING: Final = frozenset({"SELECT", "SHOW", "SET", "BEGIN", "SAVEPOINT", "RELEASE", "ROLLBACK", "PRAGMA", "VALUES"})
@@ -36,3 +37,18 @@ def may_write(script: str) -> bool:
 def calls_function(query: str) -> bool:
     """Whether `query` may call a function that writes."""
     return not all(map(_HARMLESS.fullmatch, _BEFORE_PARENTHESIS.findall(query)))
+
+
+class Traits(NamedTuple):
+    """What a statement may do to its transaction."""
+
+    rolls_back: bool
+    may_write: bool
+    calls_function: bool
+
+
+@functools.lru_cache(maxsize=256)
+def traits_of(script: str) -> Traits:
+    """Those of `script`. A program repeats its statements, so they are remembered."""
+    writes = may_write(script)
+    return Traits(first_word(script) == "ROLLBACK", writes, writes or calls_function(script))

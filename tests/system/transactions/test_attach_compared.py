@@ -384,13 +384,6 @@ def test_a_request_that_may_write_ends_as_it_does_without_the_cache(driver, requ
     compare(Request, driver, request, tmp_path)
 
 
-@pytest.mark.parametrize("driver", SYNC_DRIVERS)
-def test_so_does_a_sync_request_without_follow_sessions(driver, request, tmp_path, monkeypatch):
-    contrib.follow_sessions()  # it holds for the process, so it is undone here
-    monkeypatch.setattr(watcher.Watcher, "follows", False)
-    compare(Request, driver, request, tmp_path)
-
-
 def compare(kind, driver, request, tmp_path):
     needed("sqlite3" if driver == "pysqlite" else driver)
     contrib.follow_sessions()

@@ -223,7 +223,7 @@ def test_a_stale_result_hides_no_failed_flush_of_the_caller(sessions, is_own):
 def test_an_older_release_gets_an_error_that_names_the_minimum(monkeypatch):
     monkeypatch.setattr(sa, "__version__", "1.4.9")
     with pytest.raises(ConfigError, match=r"needs SQLAlchemy 1\.4\.36 or later"):
-        needed("crdtcache.contrib.sqlalchemy").follow_sessions()
+        needed("crdtcache.contrib.sqlalchemy")._follow_transactions()
 
 
 def create(session, item):
