@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import sqlite3
+import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -195,6 +196,38 @@ def test_a_lock_is_renewed_on_all_nodes_even_while_its_job_blocks_the_event_loop
 
     asyncio.run(job())
     eventually(lambda: name not in nodes[0] and not renewals())
+
+
+@pytest.mark.parametrize("place", [1, 2])
+def test_one_thread_renews_all_locks_of_a_node(nodes, place):
+    names = [f"device:{place}:{number}" for number in range(50)]
+    eventually(lambda: not renewals())
+    with ExitStack() as stack:
+        stack.enter_context(nodes[place].lock(f"long:{place}", ttl="1h", renew=True))
+        held = [stack.enter_context(nodes[place].lock(name, ttl=6, renew=True)) for name in names]
+        ends_ms = [each._holding._ends_ms for each in held]
+        eventually(lambda: all(each._holding._ends_ms > ms for each, ms in zip(held, ends_ms, strict=True)))
+        assert len(renewals()) == 1
+        assert all(each.owned() for each in held)
+    eventually(lambda: not renewals())
+
+
+@pytest.mark.parametrize("order", [reversed, iter], ids=["last first", "first first"])
+def test_a_lock_costs_the_same_however_many_its_caller_holds(order):
+    def calls_for(count):
+        cache, calls = Node(listen=None), []
+        locks = [cache.lock(f"order:{number}", ttl=600) for number in range(count)]
+        sys.setprofile(lambda *_: calls.append(0))
+        try:
+            for lock in locks:
+                lock.__enter__()
+            for lock in order(locks):
+                lock.__exit__(None)
+        finally:
+            sys.setprofile(None)
+        return len(calls)
+
+    assert calls_for(1_000) < 11 * calls_for(100)
 
 
 def test_a_renewed_lock_outlasts_its_ttl_many_times():

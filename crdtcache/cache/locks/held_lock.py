@@ -1,23 +1,17 @@
-"""Keeps a lock held while its `with` block runs: renews it, notices its loss, and gives its fencing token.
-
-Decision: a thread renews the lock, also for `async with`. A task would let the lock expire whenever the job blocks its
-event loop, although the job goes on.
-"""
+"""Keeps a lock held while its `with` block runs: renews it, notices its loss, and gives its fencing token."""
 
 from __future__ import annotations
 
 import logging
 import os
-import threading
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Any, Final
 
 from crdtcache.cache.locks.lock_entry import Grant, LockEntry
+from crdtcache.cache.locks.renewals import Renewals
 from crdtcache.config.times_and_sizes import Seconds, span_ms
-from crdtcache.errors import ConfigError, CrdtCacheError
+from crdtcache.errors import ConfigError
 from crdtcache.process.steps import StepsTo
-from crdtcache.process.threads import start_daemon
 from crdtcache.telemetry.redaction import without_tokens
 
 _log = logging.getLogger("crdtcache")
@@ -55,9 +49,9 @@ class Holding:
         self._ends_ms = 0.0
         # Whether an entry with the secret is this holder's to release. A secret of the user's may be a rival's too.
         self._may_hold = not secret
-        # The renewal sleeps on this. An `Event` stays locked if a signal handler raises in its `set`.
-        self._asleep = threading.Lock()
-        self._asleep.acquire()
+        self._renewals: Renewals | None = None
+        self._holder: Callable[[], object] = object
+        self._least_pause_ms = 0.0
 
     def acquire(
         self, ttl: Seconds | None, pause_s: float, longest_s: float, holder: Callable[[], object]
@@ -70,7 +64,9 @@ class Holding:
         self.grant = grant
         self._ends_ms = grant.ends_ms
         if self._renews_ms:
-            start_daemon(lambda: self._renew(holder), "crdtcache lock renewal")
+            self._holder = holder
+            self._renewals = self._entry.renewals()
+            self._renewals.add(self)
         return True
 
     def release(self) -> bool:
@@ -89,16 +85,16 @@ class Holding:
 
     def end(self) -> None:
         """End the renewals."""
-        if not self.has_ended:
-            self.has_ended = True
-            self._asleep.release()
+        self.has_ended = True
+        if self._renewals is not None:
+            self._renewals.remove(self)
 
     def is_valid(self) -> bool:
         """Whether the block still runs and still has the lock."""
         if self.is_lost or self.has_ended:
             return False
         ends_ms = self._entry.ends_ms(self.grant)
-        # The entry of a renewed lock may show an expiry that has not reached any replica, so `_renew` keeps that time.
+        # The entry of a renewed lock may show an expiry that has not reached any replica, so `renew` keeps that time.
         if ends_ms is not None and not self._renews_ms:
             self._ends_ms = ends_ms
         now_ms = self._entry.now_ms()
@@ -107,24 +103,34 @@ class Holding:
             self.is_lost = True
         return not is_over
 
-    def _renew(self, holder: Callable[[], object]) -> None:
-        entry = self._entry
-        ttl_ms = self._renews_ms
-        least_ms = 0.0
-        while True:
-            pause_ms = max(least_ms, self._ends_ms - _RENEWS_AT * ttl_ms - entry.now_ms())
-            self._asleep.acquire(timeout=min(pause_ms / 1_000, threading.TIMEOUT_MAX))
-            if holder() is None or not self.is_valid():
-                break
-            ends_ms = entry.now_ms() + ttl_ms
-            least_ms = _RETRIES_AFTER * ttl_ms
-            with suppress(CrdtCacheError):  # as when the disk has failed; the next attempt may succeed in time
-                if entry.extend(self.grant, ttl_ms):
-                    self._ends_ms = ends_ms
+    def pause_s(self) -> float:
+        """The time until the next renewal is due."""
+        left_ms = self._ends_ms - self._entry.now_ms()
+        return max(self._least_pause_ms, left_ms - _RENEWS_AT * self._renews_ms) / 1_000
+
+    def needs_renewal(self) -> bool:
+        """Whether the lock is still held, and its holder is still there. If not, warn unless the block is over."""
+        self._least_pause_ms = _RETRIES_AFTER * self._renews_ms
+        if self._holder() is not None and self.is_valid():
+            return True
         if self.is_lost:
             self._warn("was lost while its block runs; another caller may hold it now")
         elif not self.has_ended:
             self._warn("is no longer renewed, because its holder has gone without releasing it")
+        return False
+
+    def renew(self) -> Callable[[], None] | None:
+        """Extend the entry, if it is there. Call the result once that `has_reached_replica`."""
+        ends_ms = self._entry.now_ms() + self._renews_ms
+
+        def confirm() -> None:
+            self._ends_ms = ends_ms
+
+        return confirm if self._entry.touch(self.grant, self._renews_ms) else None
+
+    def has_reached_replica(self) -> bool:
+        """Wait until a replica has all renewals of this node so far, and return whether one has."""
+        return self._entry.has_reached_replica()
 
     def _warn(self, what: str) -> None:
         _log.warning("the lock %s %s", without_tokens(repr(self._entry.key)), what)

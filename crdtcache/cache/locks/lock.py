@@ -8,10 +8,10 @@ from __future__ import annotations
 
 import threading
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextvars import ContextVar, copy_context
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from crdtcache.cache.interfaces.cluster_view import Confirm
 from crdtcache.cache.locks.held_lock import HeldLock, Holding, renewal_ms
@@ -30,8 +30,39 @@ from crdtcache.timeouts import TIMEOUTS
 # to be held.
 _PAUSE_S: Final = 0.02
 
-# The holdings that this thread or task has begun, so that callers which share a `Lock` each end their own.
-_begun: ContextVar[tuple[Holding, ...]] = ContextVar("crdtcache locks", default=())
+
+class _Begun(NamedTuple):
+    """The holdings that a thread or task has begun, the latest first. Those that have ended are dropped now and then.
+
+    It never changes, because a new task starts with that of its creator.
+    """
+
+    holding: Holding
+    earlier: _Begun | None
+    room: int  # how many more may come before the ended ones are dropped
+
+
+# With this, callers that share a `Lock` each end their own holding.
+_begun: ContextVar[_Begun | None] = ContextVar("crdtcache locks", default=None)
+
+
+def _holdings_begun() -> Iterator[Holding]:
+    link = _begun.get()
+    while link is not None:
+        yield link.holding
+        link = link.earlier
+
+
+def _note_begun(holding: Holding) -> None:
+    chain = _begun.get()
+    if chain is not None and chain.room:
+        assign(_begun, _Begun(holding, chain, chain.room - 1))
+        return
+    kept = [holding, *(each for each in _holdings_begun() if not each.has_ended)]
+    chain = None
+    for each in reversed(kept):
+        chain = _Begun(each, chain, len(kept) - 1)
+    assign(_begun, chain)
 
 
 def lock_key(name: Any) -> Any:
@@ -89,7 +120,7 @@ class Lock:
                 "elsewhere, or this node is not ready"
             )
         self._open.append(holding)
-        assign(_begun, (*(each for each in _begun.get() if not each.has_ended), holding))
+        _note_begun(holding)
         return held
 
     # Only for a rolling upgrade with 0.13.0, which locks the name itself. A value there keeps its holders out too.
@@ -111,7 +142,7 @@ class Lock:
 
     def _own(self) -> Holding:
         """The caller's holding. If its block began in another context, the oldest, so the newest keeps the lock."""
-        for holding in reversed(_begun.get()):
+        for holding in _holdings_begun() if len(self._open) > 1 else ():
             if holding in self._open:
                 return holding
         return self._open[0]
