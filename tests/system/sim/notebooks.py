@@ -25,6 +25,7 @@ METADATA = {
 
 COVERS = {
     "a_slow_function": "Step 4",
+    "a_slow_load": "A plain dict",
     "one_write": "crdtcache: 19 copies",
     "split_and_heal": "Keys behind",
     "a_slow_link": "a log-out takes effect",
