@@ -69,9 +69,10 @@ def titles_in_a_tree(ending, sim, titles, pairs):
 def test_an_ack_that_overtakes_a_result_names_it(monkeypatch):
     with library(4, tuning=Tuning(star_members=2)) as (sim, titles):
         pairs = [*itertools.permutations(sim.hosts, 2)]
-        assert {*titles_in_a_tree("cache_clear", sim, titles, pairs)} == {"final"}
+        sim.fault("skew", sim.hosts[0], 600, by=0.4)
+        assert {*titles_in_a_tree("refresh", sim, titles, pairs)} == {"final"}
         monkeypatch.setattr(RollCall, "answers", lambda *_: ())
-        assert "draft" in titles_in_a_tree("cache_clear", sim, titles, pairs), "no ack overtakes a result here"
+        assert "draft" in titles_in_a_tree("refresh", sim, titles, pairs), "no ack overtakes a result here"
 
 
 @pytest.mark.long
