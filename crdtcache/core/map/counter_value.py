@@ -23,7 +23,7 @@ from collections.abc import Collection, Mapping
 from operator import itemgetter
 from typing import Final, NamedTuple
 
-from crdtcache.core.clock import COUNTER_BITS, PIN, STEP
+from crdtcache.core.clock import COUNTER_BITS
 from crdtcache.core.entry import (
     AS_OF,
     COUNT,
@@ -132,11 +132,6 @@ def sum_of(parts: Collection[Entry]) -> Entry:
     touch, toucher, expires = max(map(_expiry, numbers or [entry for entry in parts if entry[EXPIRES]] or parts))
     stamp, origin = max(map(_version, parts))
     return stamp, origin, touch, toucher, expires, min(map(_as_of, registers)), LIVE, sum(map(amount, parts))
-
-
-def has_pinned_number(total: Entry) -> bool:
-    """Whether the sum `total` counts from a pinned number. It bears that number's stamp until the first touch."""
-    return total[VALUE].__class__ is int and total[TOUCH] % STEP == PIN
 
 
 def with_later_expiry(entry: Entry, other: Entry) -> Entry:

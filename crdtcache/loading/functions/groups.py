@@ -7,7 +7,6 @@ from functools import partial
 from typing import Any
 
 from crdtcache.core.entry import AS_OF, STAMP, is_own_tag, is_pinned
-from crdtcache.core.map.counter_value import has_pinned_number
 from crdtcache.core.map.load_order import is_fill
 from crdtcache.loading.functions.function_loader import FunctionLoader
 from crdtcache.loading.keys.call_keys import Variants
@@ -70,6 +69,7 @@ def _may_be_of_0_13(loader: FunctionLoader, key: Any) -> bool:
     entry = loader.cache.reader.visible(key)
     if entry is None:
         return True  # it is being loaded
-    if is_pinned(entry) or has_pinned_number(entry) or any(is_own_tag(each[0]) for each in tag_versions_in(entry)):
+    has_own_tags = any(is_own_tag(each[0]) for each in tag_versions_in(entry))
+    if has_own_tags or is_pinned(entry) or loader.cache.provenance.is_counter(key):
         return False
     return loader.key_of.by_arguments or (entry[AS_OF] != entry[STAMP] and not is_fill(entry))

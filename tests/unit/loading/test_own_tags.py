@@ -11,7 +11,8 @@ from dataclasses import dataclass
 import pytest
 
 from crdtcache import MISSING, CounterError, Node
-from crdtcache.testing import FakeClock, LocalCluster
+from crdtcache.testing import FakeClock
+from tests.memory import MemoryCluster
 
 
 class Stock:
@@ -207,7 +208,7 @@ def test_a_stream_of_misses_keeps_the_latest_results_and_few_tags():
 
 
 def test_a_result_counts_on_unless_it_has_a_declared_tag():
-    with LocalCluster(2) as cluster:
+    with MemoryCluster(2) as cluster:
         for node, tags in zip(cluster, [(), ["a"]], strict=True):
             node.cached(key=f"likes{len(tags)}", tags=tags)(lambda: 5)()
         assert cluster.converged(20)
