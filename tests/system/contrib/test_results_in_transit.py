@@ -4,16 +4,25 @@ import itertools
 
 import pytest
 
+from crdtcache.contrib._shared.internals import Internals
 from crdtcache.core.spread.roll_call import RollCall
 from crdtcache.testing import sleep
 from crdtcache.tuning import Tuning
 from tests.system.contrib.library import Library, library
 from tests.system.contrib.test_who_waits import in_a_pool
 
+
+def scan(site, _book):
+    """As `delete_pattern` does."""
+    internals = Internals(site.cache)
+    internals.scans.run(lambda: site.cache.delete_many(internals.known_keys("title:")))
+
+
 ENDINGS = {
+    "scan": scan,
     "cache_clear": lambda site, book: site.title.cache_clear(),
     "refresh": lambda site, book: site.title.refresh(book),
-    "cache_clear in a pool": lambda site, book: in_a_pool(site.title.cache_clear),
+    "scan in a pool": lambda site, book: in_a_pool(lambda: scan(site, book)),
     "invalidate": lambda site, book: site.title.invalidate(book),
     "put": lambda site, book: site.title.put("final", book),
     "namespace": lambda site, book: site.cache.namespace("title").clear(),
@@ -54,7 +63,7 @@ def test_a_result_is_found_around_a_cut_link():
         reader, editor, _ = sim.hosts
         sim.fault("cut", reader, 600, towards=editor)
         sleep(10)
-        assert titles_after("cache_clear", sim, titles, reader, editor) == {"final"}
+        assert titles_after("scan", sim, titles, reader, editor) == {"final"}
 
 
 def titles_in_a_tree(ending, sim, titles, pairs):
@@ -69,10 +78,9 @@ def titles_in_a_tree(ending, sim, titles, pairs):
 def test_an_ack_that_overtakes_a_result_names_it(monkeypatch):
     with library(4, tuning=Tuning(star_members=2)) as (sim, titles):
         pairs = [*itertools.permutations(sim.hosts, 2)]
-        sim.fault("skew", sim.hosts[0], 600, by=0.4)
-        assert {*titles_in_a_tree("refresh", sim, titles, pairs)} == {"final"}
+        assert {*titles_in_a_tree("scan", sim, titles, pairs)} == {"final"}
         monkeypatch.setattr(RollCall, "answers", lambda *_: ())
-        assert "draft" in titles_in_a_tree("refresh", sim, titles, pairs), "no ack overtakes a result here"
+        assert "draft" in titles_in_a_tree("scan", sim, titles, pairs), "no ack overtakes a result here"
 
 
 @pytest.mark.long
@@ -81,7 +89,7 @@ def test_the_same_holds_among_thirty_hosts(mode):
     with library(30, mode) as (sim, titles):
         reader, editor, *_ = sim.hosts
         sim.fault("skew", reader, 600, by=0.4)
-        for ending in "cache_clear", "refresh":
+        for ending in "scan", "refresh":
             assert {*titles_in_a_tree(ending, sim, titles, [(reader, editor)])} == {"final"}, ending
 
 

@@ -117,10 +117,10 @@ CHANGES = {
     "invalidate": lambda node, read: read.invalidate(1),
     "keep_stale": lambda node, read: read.invalidate(1, keep_stale=True),
     "invalidates": lambda node, read: node.invalidates(read)(lambda item: None)(1),
-    "by key": lambda node, read: node.invalidates(lambda item: read.key(item))(lambda item: None)(1),
+    "by key": lambda node, read: node.invalidates(lambda item: read.key(item=item))(lambda item: None)(1),
     "refresh": lambda node, read: read.refresh(1),
     "put": lambda node, read: read.put("new", 1),
-    "writes": lambda node, read: node.writes(lambda item: read.key(item))(lambda item: "new")(1),
+    "writes": lambda node, read: node.writes(lambda item: read.key(item=item))(lambda item: "new")(1),
 }
 
 
