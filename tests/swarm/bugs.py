@@ -52,6 +52,10 @@ def _delete_without_the_tag(adapter, keys, others=()):
     return adapter._final().remove(partial(adapter._first_use.node().delete_many, keys), keys)
 
 
+def _delete_known_results(loader, _transactions):
+    loader.cache.mapping.delete_many(loader.known_keys(loader.key_of.below))
+
+
 def _trust_any_link(arrival, state, link, *_, **__):
     arrival._reach(link.heard_ns)
 
@@ -115,6 +119,18 @@ BUGS = {
         _delete_without_the_tag,
         ("a log-out is final",),
         suited.saves_and_logs_out("django"),
+    ),
+    "clear-deletes-known-results": Bug(
+        "crdtcache.loading.functions.groups.clear",
+        _delete_known_results,
+        ("an invalidation beats an older load",),
+        suited.changes_by("cleared"),
+    ),
+    "invalidation-misses-other-release": Bug(
+        "crdtcache.loading.invalidations.Invalidations.end_other_releases",
+        lambda *_, **__: None,
+        ("an invalidation beats an older load",),
+        suited.changes_by("release"),
     ),
     "dogpile-stores-invalidated-load": Bug(
         "crdtcache.contrib.dogpile._Loads.began",

@@ -79,6 +79,9 @@ stock = node.cached_many(ttl="1h", key="stock:{}", ignore=["takes"])(query_many)
 tagged_stock = node.cached_many(ttl="1h", key="tagged-stock:{}", ignore=["takes"], tags=["row:{}"])(query_many)
 rate = node.cached(ttl="1h", key="rate:{key}", stale_ttl="1h", source_lag=0.1)(query)
 profile = node.cached(ttl="1h", key="profile:{key}", regional=True)(query)
+tariff = node.cached(ttl="1h", key="tariff:{key}", ignore=["takes"])(query)
+# One function in three releases, which run side by side.
+releases = [node.cached(ttl="1h", key="fee:{key}", ignore=["takes"], version=number)(query) for number in range(3)]
 aprice = node.cached(ttl="1h", key="aprice:{key}")(aquery)
 atagged_price = node.cached(ttl="1h", key="atagged:{key}", tags=["row:{key}", "table:{key}"])(aquery)
 arole = node.cached(ttl="1h", key="arole:{key}", partition_ttl=PARTITION_TTL)(aquery)

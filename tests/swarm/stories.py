@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 from tests.swarm.clients import Clients, entry_point_of
 from tests.swarm.entry_points import ENTRY_POINTS
+from tests.swarm.workloads.loads import CLEARING
 
 
 class Story(NamedTuple):
@@ -38,8 +39,8 @@ def expiring_value(clients: Clients, name: str) -> Story:
 def row(clients: Clients, name: str, takes: float = 0.002) -> Story:
     [key] = clients.keys("load", name, 1)
     loaders = ENTRY_POINTS[entry_point_of(key)].LOADERS
-    # The clear of the namespace would remove the stale values of other rows before anybody reads them.
-    loader = clients.random.choice([each for each in loaders if each != "namespace"])
+    # A clear would remove the stale values of other rows before anybody reads them.
+    loader = clients.random.choice([each for each in loaders if each not in CLEARING])
     return Story(key, ("load", loader, takes), ("change", loader), ("load", loader, 0))
 
 

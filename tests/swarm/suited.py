@@ -41,6 +41,16 @@ def saves_and_logs_out(entry_point: str) -> Callable[[Plan], bool]:
     return suits
 
 
+def changes_by(prefix: str) -> Callable[[Plan], bool]:
+    """Whether a plan changes a row often by a loader with this `prefix`."""
+
+    def suits(plan: Plan) -> bool:
+        changes = [step for step in plan.steps if isinstance(step, Request) and step.name == "change"]
+        return sum(step.args[-1].startswith(prefix) for step in changes) > 2
+
+    return suits
+
+
 def loads_by_dogpile(plan: Plan) -> bool:
     return _calls(plan, "load", "dogpile")
 

@@ -39,6 +39,8 @@ def test_any_hundred_seeds_have_each_tour_and_mostly_the_set_up_of_the_manual(fi
 
 #: Where the search for a bug begins, if the suited seeds before that do not find it. A wrong hint only costs time.
 HINTS = {
+    "clear-deletes-known-results": 1052,
+    "invalidation-misses-other-release": 99,
     "release-frees-successor": 139,
     "load-survives-clear": 44,
     "dogpile-stores-invalidated-load": 3,

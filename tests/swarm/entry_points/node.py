@@ -28,6 +28,10 @@ LOADERS = (
     "stale",
     "written",
     "regional",
+    "cleared",
+    "release-0",
+    "release-1",
+    "release-2",
 )
 _OTHER_ROW = "other"
 
@@ -169,6 +173,8 @@ def load(service, key, loader, takes):
         "stale": service.rate,
         "written": service.price,
         "regional": service.profile,
+        "cleared": service.tariff,
+        **{f"release-{number}": each for number, each in enumerate(service.releases)},
     }
     return functions[loader](key, takes)
 
@@ -194,6 +200,10 @@ def _invalidate(service, key, loader):
         service.stock.invalidate(0, [_OTHER_ROW, key])
     elif loader == "regional":
         service.profile.invalidate(key, 0)
+    elif loader == "cleared":
+        service.tariff.cache_clear()
+    elif loader.startswith("release"):
+        service.releases[int(loader[-1])].invalidate(key, 0)
     else:
         service.price.invalidate(key, 0)
 

@@ -114,8 +114,9 @@ def _pins(tour, key):
     tour.here.task(node.set(f"{key}:pinned", 1, ttl="1h", pin=True))
 
     def check(worker):
-        worker.task(tour.cached(key=f"{key}:{{item}}").cache_clear())  # it spares only what is still pinned
-        tour.expect(worker.task(node.get(f"{key}:pinned")), 1)
+        function = tour.cached(key=f"{key}:{{item}}")
+        worker.task(function.cache_clear())  # afterwards it serves only what is still pinned
+        tour.expect(worker.task(function.peek("pinned")), 1)
         tour.expect(worker.post(redeem), False)
 
     yield check

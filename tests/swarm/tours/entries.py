@@ -64,9 +64,11 @@ def a_clear_ends_at_the_border_of_its_namespace(tour):
     tour.expect(tour.there.get(node.get(f"{tour.key}s:ada")), "outside")
 
 
-def a_scan_spares_pins(tour):
+def a_clear_of_a_function_spares_other_keys(tour):
     tour.here.post(node.set(f"{tour.key}:pinned", 1, ttl="1h", pin=True))
+    tour.here.post(node.set(f"{tour.key}:cart", 2, ttl="1h"))
     tour.there.post(tour.cached().cache_clear())
+    tour.expect(tour.here.get(node.get(f"{tour.key}:cart")), 2)
     tour.expect(tour.here.get(node.get(f"{tour.key}:pinned")), 1)
 
 

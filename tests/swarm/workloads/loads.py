@@ -13,6 +13,7 @@ from tests.swarm.plan import KILLS, PARTITION_TTL, region_of
 from tests.swarm.promises import SPREAD_S
 
 _RULES = {"change": "an invalidation beats an older load", "clear": "a clear beats an older load"}
+CLEARING = {"namespace", "cleared"}  # the loaders whose `change` ends all rows
 _RECHECKED_S = 1.25  # a second after the save, and the way of the delete
 
 
@@ -40,6 +41,8 @@ def requests(clients):
 
 def sharing_invalidations(loaders, loader):
     """Those of `loaders` whose results a `change` by `loader` invalidates. One may be built from a hit of another."""
+    if loader.startswith("release"):
+        return [each for each in loaders if each.startswith("release")]
     if not loader.endswith("tag"):
         return [loader]
     return [each for each in loaders if each.endswith("tag")]
@@ -94,7 +97,7 @@ def reuses(read, calls, promises):
     alike = [load for load in answered(loads, read.name) if load.args[1:2] == read.args[1:2]]
     if "regional" in read.args:
         alike = [load for load in alike if region_of(load.host) == region_of(read.host)]
-    changes = [call for call in named(earlier, "change", "revoke") if call.key == read.key or "namespace" in call.args]
+    changes = [call for call in named(earlier, "change", "revoke") if call.key == read.key or CLEARING & {*call.args}]
     changed = max((change.ended + SPREAD_S for change in (*changes, *named(earlier, "clear"))), default=0)
     for last in reversed(alike):
         # A call may have joined a run that a change or a fault has spoiled.
