@@ -111,7 +111,7 @@ def set_(client: Client, args: list[bytes]) -> bytes:
     written = old if b"get" in flags else OK
     if b"nx" in flags:
         return _put_missing(client, args, expires, written, None if b"get" in flags else old)
-    keyspace.put(name, args[2], expires)
+    (keyspace.replace if b"xx" in flags else keyspace.put)(name, args[2], expires)
     return written
 
 
