@@ -7,6 +7,7 @@ from collections import deque
 
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import VALUE
+from crdtcache.core.map.internal_keys import text_of
 from crdtcache.core.members.clock_correction import Correction
 from crdtcache.core.table import new_table
 from crdtcache.followers.protocol.follower import Follower
@@ -28,7 +29,7 @@ class Process:
         self.refusals = []
         correction = Correction(world.tuning.max_drift_ms, self._plain())
         self.follower = Follower(
-            new_table(maxsize, None),
+            new_table(maxsize, None, text_of=text_of),
             queue_bytes,
             correction,
             random.Random(number),

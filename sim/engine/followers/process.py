@@ -7,6 +7,7 @@ from typing import Protocol
 
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import DEAD, STATE, Entry, Key, Version, order_of
+from crdtcache.core.map.internal_keys import text_of
 from crdtcache.core.members.clock_correction import Correction
 from crdtcache.core.wire.replica_calls import ReplicaCall
 from crdtcache.followers.protocol.calls import AnyCall
@@ -79,7 +80,7 @@ class Process:
         self._rng = CoreRandom(crowd.numbers, node.index, number | 3 << 18)
         plain = node.clock.reading(node.engine.now)
         correction = Correction(node.tuning.max_drift_ms, plain)
-        table = node.new_table(machine.near_size, None if slot else machine.max_bytes)
+        table = node.new_table(machine.near_size, None if slot else machine.max_bytes, text_of=text_of)
         self.written_bytes = 0  # an upper bound for all that it has ever queued
         self.follower = Follower(
             table,
