@@ -23,7 +23,7 @@ from crdtcache.contrib._shared.body_end import BodyEnd
 from crdtcache.contrib._shared.probe_answer import PATH, UNCONFIRMED, answer, asks_for, checked_path
 from crdtcache.contrib._shared.request_writes import Nodes, Writes
 from crdtcache.contrib._shared.served_nodes import all_nodes, nodes_of_framework
-from crdtcache.loading.routes.app_start import prepare_routes
+from crdtcache.loading.routes.route_check import follow_frameworks
 from crdtcache.timeouts import WAIT_S
 
 __all__ = ["CrdtCacheASGI", "CrdtCacheWSGI", "ReadYourWritesASGI", "ReadYourWritesWSGI"]
@@ -213,7 +213,7 @@ class CrdtCacheASGI(ReadYourWritesASGI):
         """Serve one connection."""
         if not self._is_prepared:
             self._is_prepared = True
-            prepare_routes(scope.get("app", self._app))
+            follow_frameworks()  # all cached functions may have been defined before the framework was imported
         if scope["type"] != "http":
             await self._app(scope, receive, send)
         elif asks_for(self._path, scope):

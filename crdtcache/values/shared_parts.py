@@ -1,16 +1,19 @@
-"""Finds out whether a value holds one object twice. MessagePack writes a tree, and would make two objects of it."""
+"""Walks the containers and records of a value, to find a part that it holds twice, or to copy only such data."""
 
 from __future__ import annotations
 
+import copy
 import enum
 import functools
 import gc
 from collections import Counter, OrderedDict, defaultdict, deque
 from types import SimpleNamespace
-from typing import Final
+from typing import Final, TypeVar
 
 from crdtcache.values.libraries import is_mapped
 from crdtcache.values.records import is_record
+
+T = TypeVar("T")
 
 _CONTAINERS: Final = (dict, list, tuple, set, frozenset, Counter, OrderedDict, defaultdict, deque, SimpleNamespace)
 
@@ -34,3 +37,16 @@ def has_shared_part(value: object) -> bool:
         data = [part for part in parts if type(part) in kinds] if kinds else []
         mutable += [part for part in data if part.__hash__ is None]
     return len(set(map(id, mutable))) < len(mutable)
+
+
+def copy_of_data(value: T) -> T:
+    """A deep copy of the containers and records in `value`. It shares all other objects, such as a connection."""
+    shared: dict[int, object] = {}
+    entered: set[int] = set()
+    parts: list[object] = [value]
+    while parts:
+        shared |= {id(part): part for part in parts if not _is_data(type(part))}
+        data = {id(part): part for part in parts if id(part) not in shared and id(part) not in entered}
+        entered.update(data)
+        parts = gc.get_referents(*data.values())
+    return copy.deepcopy(value, shared)

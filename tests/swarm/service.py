@@ -87,7 +87,7 @@ atagged_price = node.cached(ttl="1h", key="atagged:{key}", tags=["row:{key}", "t
 arole = node.cached(ttl="1h", key="arole:{key}", partition_ttl=PARTITION_TTL)(aquery)
 
 
-@node.cached(ttl="1h", key="offer:{key}")
+@node.cached(ttl="1h", key="offer:{key}", ignore=["takes"])
 def offer(key, takes):
     """It inherits tags, and then adds one."""
     row = tagged_price(key, takes / 2)
@@ -96,7 +96,7 @@ def offer(key, takes):
     return row
 
 
-@node.cached(ttl="1h", key="report:{key}")
+@node.cached(ttl="1h", key="report:{key}", ignore=["takes"])
 def report(key, takes):
     """It learns its tags from the query, one at a time."""
     row = query(key, takes)

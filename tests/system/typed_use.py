@@ -243,7 +243,7 @@ class Catalogue:
     def of_anything(thing: object) -> str:
         return str(thing)
 
-    @cache.cached_many(key="item:{}")
+    @cache.cached_many(key="item:{}", ignore=["self"])
     def many(self, numbers: list[int]) -> dict[int, str]:
         return dict.fromkeys(numbers, "")
 

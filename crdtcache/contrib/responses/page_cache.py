@@ -43,7 +43,7 @@ class PageCache:
         literal = f"{prefix}:{self._name}".replace("{", "{{").replace("}", "}}")
         # No refresh runs in the background, because the sessions of dependencies end with their request.
         cached = cache.cached(
-            key=f"{literal}:{{digest}}", ignore=["key", "visit"], cache_if=bool, background=False, **options
+            key=f"{literal}:{{digest}}", ignore=["key", "visit", "self"], cache_if=bool, background=False, **options
         )
         self._load: Any = cached(self._loader(is_async=is_async))
         self._shown = ShownResults(self._load)

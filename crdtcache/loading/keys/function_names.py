@@ -31,7 +31,9 @@ from typing import Any, Final, NamedTuple
 from crdtcache.errors import ConfigError, EncodeError, ValueTooLarge
 from crdtcache.loading.keys.class_definitions import UnknownParts, class_name, unknown_parts, weak
 from crdtcache.loading.keys.source_places import module_name, source_place
+from crdtcache.loading.keys.templates import Templates
 from crdtcache.values.format import encode_tree
+from crdtcache.values.second_attempt import unless_failing
 
 #: The largest encoded value of a closure variable that still goes into the digest of a name, in bytes.
 _LARGEST: Final = 32_768
@@ -195,12 +197,40 @@ def _named(function: Any, parts: _Parts) -> str:
     return f"{plain_name(function)}#{hashlib.blake2b(repr(parts.fixed).encode(), digest_size=8).hexdigest()}"
 
 
+class _Variable(NamedTuple):
+    """What a variable from outside held when a function was decorated."""
+
+    address: int
+    #: A digest of its data. None for another object, such as the database session for which a request makes a closure.
+    content: bytes | None
+
+
+def _variable(function: Any, name: str, value: object) -> _Variable:
+    parts = _Parts([function], [], [], [], [], [])
+    _add_value(parts, name, value, ())
+    if parts.later:
+        return _Variable(0, None)
+    if parts.others and type(value) in (dict, list, set):
+        parts.fixed.append(unless_failing(encode_tree, value, _LARGEST))
+    elif parts.others:
+        return _Variable(0, None)
+    return _Variable(id(value) if parts.others else 0, hashlib.blake2b(repr(parts.fixed).encode()).digest())
+
+
+def _differ(one: _Variable, other: _Variable) -> bool:
+    is_one_object = one.address and one.address == other.address
+    return not is_one_object and None not in (one.content, other.content) and one.content != other.content
+
+
 class FunctionNames:
     """The functions of one node by name, to refuse a second one that would be given the results of the first."""
 
     def __init__(self) -> None:
         self._taken: dict[str, tuple[list[CodeType], list[tuple[str, Callable[[], object]]]]] = {}
         self._classes: dict[str, UnknownParts] = {}
+        self.templates = Templates()
+        #: For a template and the code of a function, what identifies the value of each variable from outside.
+        self._closures: dict[tuple[str, str, int], tuple[CodeType, dict[str, _Variable]]] = {}
 
     def check_class(self, kind: type) -> None:
         """Raises `EncodeError` if the name of `kind` in keys has stood for a class that may be different."""
@@ -215,6 +245,22 @@ class FunctionNames:
                     f"another class is named {kind.__qualname__} too, and they differ only in {attribute}, "
                     "which has no encoding"
                 )
+
+    def add_closure(self, function: Any, ignore: Collection[str], template: str) -> None:
+        """Raises `ConfigError` if the same `def` has made a function with this `template` and other variables."""
+        if not isinstance(code := getattr(function, "__code__", None), CodeType):
+            return
+        own = {name: _variable(function, name, value) for name, value in _outside(function) if name not in ignore}
+        if len(self._closures) >= _REMEMBERED:
+            self._closures.pop(next(iter(self._closures)), None)
+        _, first = self._closures.setdefault((template, plain_name(function), id(code)), (code, own))
+        differ = [name for name in sorted(own.keys() & first.keys()) if _differ(own[name], first[name])]
+        if differ:
+            raise ConfigError(
+                f"a second {plain_name(function)} would be given the results of the first: they have one template, and "
+                f"differ in {', '.join(differ)}; put that into the template, or write ignore={differ!r} if the results "
+                "do not depend on it"
+            )
 
     def add(self, function: Any, ignore: Collection[str], *, needed: bool) -> tuple[str, list[CellType]]:
         """Register `function`. Returns its name in keys, and its closure variables that are not assigned yet.

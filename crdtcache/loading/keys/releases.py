@@ -26,6 +26,7 @@ OWN: Final = OWN_TAG.removeprefix(TAG)
 CALL: Final = f"{OWN}call:"
 
 _VERSION: Final = re.compile(r"@-?[0-9]+")
+_LENGTHS_FOR_MARK: Final = re.compile(r"\x1f[0-9,]+,(?=(\x1f@-?[0-9]+)?\Z)")
 _MOST_FAMILIES: Final = 10_000
 
 
@@ -60,6 +61,16 @@ def unversioned(key: Any) -> Hashable:
     if is_pair and _VERSION.fullmatch(key[1]) and _family_of(key) is None:
         key = key[0]
     return key  # type: ignore[no-any-return]
+
+
+def key_in_0_13(key: Any) -> str | None:
+    """The key that 0.13.0 makes for the same call, if that is another. It appends no lengths for a colon in a field."""
+    # Only for a rolling upgrade with 0.13.0.
+    plain = key if key.__class__ is str else _plain(key)
+    if plain.__class__ is not str or "\x1f" not in plain:
+        return None
+    former, count = _LENGTHS_FOR_MARK.subn("", plain)
+    return former if count else None
 
 
 def is_of_one_release(key: Any) -> bool:

@@ -6,7 +6,7 @@ import functools
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from crdtcache.loading.keys.call_keys import Call
+from crdtcache.loading.keys.call_keys import Call, KeyOf
 from crdtcache.loading.results import Load
 
 
@@ -33,6 +33,13 @@ class Producer:
     def split(self, result: Any, loads: list[Load]) -> Sequence[Any]:  # noqa: ARG002
         """Split the function's `result` into one value for each of `loads`."""
         return (result,)
+
+    def for_background(self, key_of: KeyOf) -> Producer:
+        """The same call, with its own copy of the data in its key. The caller may change the original meanwhile."""
+        produce = self.produce
+        assert isinstance(produce, functools.partial)
+        args, kwargs = key_of.copied((produce.args, produce.keywords))
+        return Producer(functools.partial(produce.func, *args, **kwargs))
 
     def calls(self, produce: functools.partial[Any]) -> list[Call]:
         """For each key of this call, the arguments that make it. A batch has one set for each id."""

@@ -8,17 +8,26 @@ several keys have failed in a row, the source itself is taken for down, and one 
 
 from __future__ import annotations
 
+import errno
+import re
 from collections.abc import Hashable
 from typing import Final, NamedTuple, TypeAlias
 
 from crdtcache.errors import ConfigError
 from crdtcache.timeouts import TIMEOUTS
 
-Errors: TypeAlias = "type[Exception] | tuple[type[Exception], ...]"
+Errors: TypeAlias = "type[Exception] | tuple[type[Exception], ...] | None"
+"""The errors after which an old result is served. None stands for those of an outage (`is_outage`)."""
 
 _KEYS_OF_FAILED_SOURCE: Final = 3  # so many different keys that fail in a row mean that the source is down
 _MOST_KEYS: Final = 10_000
 _MOST_CAUSES: Final = 10
+#: The classes by which drivers and clients report an outage. They share no base class, and are not imported here.
+_OF_OUTAGE: Final = re.compile(
+    r".*(Timeout|TimedOut|ConnectionError).*|OperationalError|InterfaceError|TransportError|NetworkError|URLError"
+    r"|gaierror|IncompleteRead|ChunkedEncodingError|MaxRetryError|ConnectionFailure|CannotConnectNowError|TooSlowError"
+)
+_NO_ROUTE: Final = (errno.EHOSTUNREACH, errno.EHOSTDOWN, errno.ENETUNREACH, errno.ENETDOWN)
 
 
 class _BackOff(NamedTuple):
@@ -116,34 +125,40 @@ class SourceFailures:
 
 def means_source_is_down(error: BaseException, errors: Errors) -> bool:
     """Whether `error` is one of `errors`, or a group of nothing else, as from a nursery or a task group."""
-    if isinstance(error, errors):
+    if is_outage(error) if errors is None else isinstance(error, errors):
         return True
     return isinstance(error, ExceptionGroup) and all(means_source_is_down(each, errors) for each in error.exceptions)
 
 
-def is_unreachable(error: BaseException | None) -> bool:
-    """Whether `error` or one of its causes is a timeout or a connection error.
+def is_outage(error: BaseException) -> bool:
+    """Whether `error` is a timeout, a lost connection or a server's error, or was raised `from` one.
 
-    Such an error is not caused by running in the background. So the next refresh of the value may run there again,
-    whereas after other errors it is left to a caller.
+    A refusal is none, whatever its cause. Code that cannot check a permission may refuse on purpose.
     """
     for _ in range(_MOST_CAUSES):
-        if error is None:
-            break
-        if means_source_is_down(error, (TimeoutError, ConnectionError)) or "Timeout" in type(error).__name__:
+        if status := _http_status(error):
+            return status >= 500
+        names = [kind.__name__ for kind in type(error).__mro__]
+        if any(map(_OF_OUTAGE.fullmatch, names)) or (isinstance(error, OSError) and error.errno in _NO_ROUTE):
             return True
-        error = error.__cause__ or error.__context__
+        if error.__cause__ is None or any(name.startswith("Permission") for name in names):
+            break
+        error = error.__cause__
     return False
 
 
-def checked_errors(errors: object, stale_ms: int) -> tuple[type[Exception], ...]:
-    """Check the option `stale_on=`, and return its exception classes as a tuple.
+def _http_status(error: BaseException) -> int:
+    """The status in an error of an HTTP client or a web framework, or 0."""
+    holders = error, getattr(error, "response", None)
+    found = (getattr(holder, name, None) for holder in holders for name in ("status_code", "status", "code"))
+    return next((each for each in found if isinstance(each, int) and 400 <= each < 600), 0)
 
-    Raises `ConfigError` if it names anything else, or is given without `stale_ttl`.
-    """
+
+def checked_errors(errors: object) -> Errors:
+    """Check the option `stale_on=`. Raises `ConfigError` if it names anything but classes of exceptions."""
+    if errors is None:
+        return None
     found = tuple(errors) if isinstance(errors, tuple | list | set | frozenset) else (errors,)
     if not all(isinstance(each, type) and issubclass(each, Exception) for each in found):
         raise ConfigError(f"stale_on={errors!r}: classes of exceptions, such as (TimeoutError, ConnectionError)")
-    if not stale_ms and errors is not Exception:
-        raise ConfigError(f"stale_on={errors!r} has no effect without stale_ttl=, the time to serve an old result")
     return found

@@ -1,7 +1,7 @@
-"""Notices when a cached route reads the query, headers or body of its request, which its key may lack.
+"""Notices when the route of a page reads the query, headers or body of its request, which its key may lack.
 
 Neither Starlette nor Flask reports them, and a hook may have parsed those parts before the route runs. So the request
-of a miss becomes an object of a subclass that counts. The requests of hits stay as they are.
+of a miss becomes an object of a subclass that counts. So does any while its hooks run.
 """
 
 from __future__ import annotations
@@ -13,14 +13,6 @@ from contextvars import ContextVar
 from typing import Any, Final
 
 from crdtcache.context_variables import assign, restore
-
-PARTS: Final = (
-    *("method", "url", "full_path", "args", "query_params", "query_string"),
-    *("json", "get_json", "form", "files", "values", "data", "get_data", "body", "stream"),
-    *("session", "user", "auth", "authorization", "cookies", "client", "remote_addr", "access_route"),
-    *("accept_languages", "accept_mimetypes", "accept_encodings", "user_agent", "headers"),
-)
-"""The attributes, in either framework, that differ between requests for one path."""
 
 ALL_HEADERS: Final = "*"
 """Stands for the name of a header if code has read them in another way than by name."""

@@ -24,7 +24,7 @@ def test_no_region_shows_an_old_result_a_second_after_the_last_change(figure):
         cluster.latency("100ms")
 
         def cached(node):
-            @node.cached(ttl="1h", key="row:{number}")
+            @node.cached(ttl="1h", key="row:{number}", ignore=["slow_s"])
             def load(number, slow_s):
                 time.sleep(slow_s / 2)
                 found = table[number]

@@ -176,7 +176,11 @@ class WithAStaleResult(Shop, unittest.TestCase):
 
     def test_any_other_error_is_hidden(self):
         assert self.stale(lambda: run("select 1 / 0"))() == "old"
-        for load in (self.stale(in_a_savepoint), self.stale(lambda: 1 / 0), self.stale(wrapped, soft_timeout=60)):
+        for load in (
+            self.stale(in_a_savepoint),
+            self.stale(lambda: 1 / 0),
+            self.stale(wrapped, soft_timeout=60, background=True),
+        ):
             with transaction.atomic():
                 run("update one set price = price + 1")
                 assert load() == "old"
@@ -189,7 +193,7 @@ class WithAStaleResult(Shop, unittest.TestCase):
         def stale_coroutine():
             clock, runs = FakeClock(), [query, bool]
 
-            @Node(clock=clock).cached(key="k", ttl=1, stale_ttl=60, soft_timeout=60)
+            @Node(clock=clock).cached(key="k", ttl=1, stale_ttl=60, soft_timeout=60, background=True)
             async def load():
                 return await sync_to_async(runs.pop())()
 
@@ -197,7 +201,12 @@ class WithAStaleResult(Shop, unittest.TestCase):
             clock.tick(2)
             return load
 
-        used, load, first, second = [], self.stale(query, soft_timeout=60), stale_coroutine(), stale_coroutine()
+        used, load, first, second = (
+            [],
+            self.stale(query, soft_timeout=60, background=True),
+            stale_coroutine(),
+            stale_coroutine(),
+        )
         with transaction.atomic():
             run("update one set price = 8")
             assert (load(), async_to_sync(first)(), asyncio.run(second())) == (7, 7, 7)

@@ -19,7 +19,7 @@ from tests.waiting import aeventually
 engine = create_async_engine(f"postgresql+asyncpg://postgres@/postgres?host={sys.argv[1]}")
 clock, app, report, current = FakeClock(), FastAPI(), Counter(), contextvars.ContextVar("session")
 cache = Node(clock=clock)
-OPTIONS = {"ttl": 1, "stale_ttl": 60, "refresh_ahead": 0.5}
+OPTIONS = {"ttl": 1, "stale_ttl": 60, "refresh_ahead": 0.5, "background": True}
 
 
 async def query(session, item, way):

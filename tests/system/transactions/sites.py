@@ -27,9 +27,11 @@ class Users:
     def __init__(self):
         if "followed" in sys.argv:
             follow_sessions()
-        self.load = cache.cached(key="user")(lambda session: session.execute(shop.query(shop.Account, 1)).scalar_one())
+        self.load = cache.cached(key="user", ignore=["session"])(
+            lambda session: session.execute(shop.query(shop.Account, 1)).scalar_one()
+        )
 
-        @cache.cached(key="user")
+        @cache.cached(key="user", ignore=["session"])
         async def aload(session):
             return (await session.execute(shop.query(shop.Account, 1))).scalar_one()
 

@@ -397,7 +397,9 @@ def test_a_failed_lock_leaves_the_cached_values(session, post, statements):
 
 
 def test_an_attached_row_does_not_return_to_the_cache_as_a_fresh_result(engine, session, post):
-    load_user = Node().cached(key="user:{number}")(lambda session, number: session.get(User, number))
+    load_user = Node().cached(key="user:{number}", ignore=["session"])(
+        lambda session, number: session.get(User, number)
+    )
     own = attach(session, post)
     assert load_user(session, 1) is own.author
     with orm.Session(engine) as later:

@@ -97,7 +97,7 @@ def test_a_later_writer_wins_over_a_commit_that_is_reported_late(cache):
 def test_no_other_caller_is_given_a_result_from_inside_a_transaction(cache):
     running, done = threading.Event(), threading.Event()
 
-    @cache.cached(key="row")
+    @cache.cached(key="row", ignore=["value"])
     def load(value):
         if value == "uncommitted":
             running.set()

@@ -44,7 +44,7 @@ def cache():
 
 @pytest.fixture
 def price(cache):
-    return cache.cached(key="price")(lambda session: session.get(Item, 1).price)
+    return cache.cached(key="price", ignore=["session"])(lambda session: session.get(Item, 1).price)
 
 
 def apart(function, *arguments):
@@ -190,7 +190,7 @@ def roll_back(runner):
 @pytest.mark.parametrize("refresh", [fail, fail_in_a_savepoint, fail_apart, roll_back])
 def test_a_stale_result_hides_only_errors_that_leave_the_transaction_whole(sessions, kind, refresh):
     clock, runs = FakeClock(), [refresh, lambda _: "old"]
-    load = Node(clock=clock).cached(key="k", ttl=1, stale_ttl=60)(lambda runner: runs.pop()(runner))  # noqa: PLW0108
+    load = Node(clock=clock).cached(key="k", ignore=["runner"], ttl=1, stale_ttl=60)(lambda runner: runs.pop()(runner))  # noqa: PLW0108
     load(None)
     clock.tick(2)
     with sessions() if kind == "session" else sessions.kw["bind"].connect() as runner:

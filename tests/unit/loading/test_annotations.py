@@ -152,7 +152,7 @@ def test_a_class_that_no_annotation_names_is_learned_from_a_result(program):
 
 def test_all_decorators_take_undefined_names(program):
     module = program("""
-        @cache.cached(key="user:{user_id}")
+        @cache.cached(key="user:{user_id}", ignore=["connection"])
         def load(connection: Connection, user_id: int) -> nowhere.User: return "old"
         @cache.writes("user:{user_id}")
         def save(connection: Connection, user_id: int) -> Saved: return Saved(user_id)
@@ -201,7 +201,7 @@ def test_a_cached_function_has_its_own_type_hints(program, decorator, kind):
         {kind} prices(items: list[str]) -> dict[str, Later]: ...
 
         class Shop:
-            @cache.{decorator}(key="shop:{{items}}")
+            @cache.{decorator}(key="shop:{{items}}", ignore=["self"])
             {kind} prices(self, items: list[str]) -> dict[str, Later]: ...
 
         class Later: ...

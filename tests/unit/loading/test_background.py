@@ -9,7 +9,6 @@ import pytest
 
 from crdtcache import ConfigError, Node
 from crdtcache.loading.misses.miss import Miss
-from crdtcache.loading.refresh import caller_state
 from tests.node_clock import FakeClock
 from tests.waiting import LIMIT_S, eventually
 
@@ -49,7 +48,7 @@ def test_without_the_background_one_caller_refreshes_early_and_the_others_get_th
 def test_a_caller_whose_early_refresh_fails_gets_the_old_result(node, clock):
     results = [1]
 
-    @node.cached(key="k", ttl=10, refresh_ahead=0.8, background=False)
+    @node.cached(key="k", ttl=10, refresh_ahead=0.8, stale_on=IndexError)
     async def load():
         return results.pop(), asyncio.current_task().get_name() == "crdtcache renewal"
 
@@ -62,8 +61,7 @@ def test_a_caller_whose_early_refresh_fails_gets_the_old_result(node, clock):
 
 
 @pytest.mark.parametrize("options", [{"ttl": 10, "refresh_ahead": 0.8}, {"ttl": 5, "stale_ttl": 60}])
-def test_with_the_background_no_search_is_made(node, clock, monkeypatch, caplog, options):
-    monkeypatch.setattr(caller_state, "tie_to_caller", None)
+def test_with_the_background_no_caller_waits(node, clock, caplog, options):
     load = node.cached(key="k", background=True, **options)(place)
     load()
     clock.tick(9)
@@ -88,14 +86,6 @@ def test_a_refresh_ends_quietly_if_the_value_of_another_node_has_just_come(node,
     load()
     eventually(lambda: threads)[0].join(LIMIT_S)
     assert (load(), caplog.text) == ("theirs", "")
-
-
-@pytest.mark.parametrize("options", [{"refresh_ahead": 0.8}, {"stale_ttl": 60, "soft_timeout": 1}])
-def test_the_log_asks_once_for_each_function_to_choose(node, caplog, options):
-    for function in (place, place, lambda: 1):
-        node.cached(key="k", ttl=10, **options)(function)
-    node.cached(key="k", ttl=10, stale_ttl=60)(lambda: 2)
-    assert ["background=False" in message for message in caplog.messages] == [True, True]
 
 
 @pytest.mark.parametrize("tags", [(), ["tag"]], ids=["short path", "long path"])
@@ -162,7 +152,7 @@ def test_nor_does_it_run_in_a_task_group_of_such_a_refresh(node, clock, caplog):
 @pytest.mark.parametrize(
     ("options", "cause"),
     [
-        ({"background": False, "stale_ttl": 60, "soft_timeout": 1}, "contradicts background=False"),
+        ({"background": False, "stale_ttl": 60, "soft_timeout": 1}, "needs background=True"),
         ({"background": True}, "no effect without refresh_ahead= or stale_ttl="),
         ({"background": "no", "refresh_ahead": 0.8}, "True or False"),
     ],

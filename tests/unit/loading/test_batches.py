@@ -114,7 +114,7 @@ def test_four_nodes_load_no_id_twice():
 
 
 def test_stale_results_serve_only_if_no_id_is_missing():
-    users = Users(stale_ttl="1h")
+    users = Users(stale_ttl="1h", stale_on=ZeroDivisionError)
     users.load([1, 2])
     users.clock.tick(61)
     users.during = lambda: 1 / 0
@@ -139,7 +139,7 @@ def test_an_async_method_with_more_parameters(run):
     cache = Node()
 
     class Names:
-        @cache.cached_many(key="name:{language}:{:03d}", ignore=["session"])
+        @cache.cached_many(key="name:{language}:{:03d}", ignore=["self", "session"])
         async def load(self, session, language, ids):
             session.append(ids)
             return dict.fromkeys(ids, language)

@@ -613,7 +613,7 @@ def test_a_waiter_of_a_result_that_is_too_large_gets_it(node, runs):
 
 
 def test_recursion_on_the_same_key_runs_the_function(node, runs):
-    @node.cached(key="k")
+    @node.cached(key="k", ignore=["depth"])
     def load(depth: int) -> int:
         runs.append(depth)
         return depth if depth == 3 else load(depth + 1)
@@ -806,7 +806,7 @@ def make_async(runs):
 def test_get_or_set_serves_what_is_stale(node, clock):
     node.get_or_set("a", lambda: 1, ttl=10, stale_ttl="5s")
     clock.tick(11)
-    assert node.get_or_set("a", lambda: 1 / 0, ttl=10, stale_ttl="5s") == 1
+    assert node.get_or_set("a", lambda: 1 / 0, ttl=10, stale_ttl="5s", stale_on=ZeroDivisionError) == 1
     clock.tick(1)  # the pause after a failure
     assert node.get_or_set("a", lambda: 2, ttl=10, stale_ttl="5s") == 2
 
@@ -936,7 +936,7 @@ def test_the_class_of_a_class_method_is_never_guessed(node):
 
     class Rates:
         @classmethod
-        @node.cached(key="rate:{currency}")
+        @node.cached(key="rate:{currency}", ignore=["cls"])
         def get(cls, currency: str = "USD") -> int:
             return 1
 

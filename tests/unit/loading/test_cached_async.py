@@ -223,7 +223,7 @@ def test_a_cancelled_waiter_leaves_nothing_behind(node, loop, runs):
 
 
 def test_recursion_in_child_tasks_does_not_wait(node, loop, runs):
-    @node.cached(key="k")
+    @node.cached(key="k", ignore=["depth"])
     async def load(depth: int) -> int:
         runs.append(depth)
         if depth < 3:

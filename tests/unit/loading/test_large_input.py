@@ -89,7 +89,7 @@ def test_a_large_argument_without_an_encoding_is_refused_by_name():
 
 
 RESULTS = {
-    "rows": ARGUMENTS["rows"],
+    "rows": lambda size: [{"text": f"{number:1000}"} for number in range(size // 1_000)],
     "pickle": lambda size: SimpleNamespace(pages=[bytes(size // 100) for _ in range(100)]),
     "array": lambda size: needed("numpy").zeros(size, "uint8"),
 }

@@ -23,7 +23,7 @@ class Shop:
     def __init__(self, cache=None, **options):
         self.clock, self.rows, self.during = FakeClock(), {"tea": 10}, bool
         self.cache = cache = Node(clock=self.clock) if cache is None else cache
-        self.price = cache.cached(**{"key": "price", "ttl": 60, **options})(
+        self.price = cache.cached(**{"key": "price", "ttl": 60, "stale_on": KeyError, **options})(
             lambda: (self.rows["tea"], self.during())[0]
         )
         self.box = cache.cached(key="box", ttl="1h")(lambda: [self.price()])
@@ -95,8 +95,8 @@ def test_nothing_is_stored_that_shows_a_stale_price():
 
 
 def test_a_refresh_in_the_background_refreshes_its_stale_parts():
-    shop = Shop(stale_ttl="1d", refresh_ahead=0.8)
-    page = shop.cache.cached(key="page", ttl=100, refresh_ahead=0.8)(lambda: [shop.price()])
+    shop = Shop(stale_ttl="1d", refresh_ahead=0.8, background=True)
+    page = shop.cache.cached(key="page", ttl=100, refresh_ahead=0.8, background=True)(lambda: [shop.price()])
     page()
     shop.rows["tea"] = 12
     shop.clock.tick(90)
@@ -293,7 +293,7 @@ def test_each_closure_learns_tags_for_its_own_keys(key, caplog):
     node = Node(listen=None)
 
     def reader(table, source):
-        return node.cached(key=key(table))(lambda row: source(row))  # noqa: PLW0108 - one `def` for all tables
+        return node.cached(key=key(table), ignore=["source"])(lambda row: source(row))  # noqa: PLW0108 - one `def` for all tables
 
     reader("order", lambda _: node.add_tags("shop") or "an order")(1)
     orders, prices = reader("order", lambda _: "an order"), reader("price", lambda _: 10)

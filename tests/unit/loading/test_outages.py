@@ -90,17 +90,7 @@ def test_get_or_set_in_an_event_loop():
     assert source.asked == [0]
 
 
-@pytest.mark.parametrize("errors", [TimeoutError(), "TimeoutError", (KeyboardInterrupt,), None])
+@pytest.mark.parametrize("errors", [TimeoutError(), "TimeoutError", (KeyboardInterrupt,)])
 def test_stale_on_takes_classes_of_exceptions(errors):
     with pytest.raises(ConfigError, match="stale_on="):
         Source(stale_on=errors)
-
-
-def test_stale_on_without_a_stale_time_is_refused():
-    cache = Node()
-    with pytest.raises(ConfigError, match="no effect without stale_ttl="):
-        cache.cached(ttl=60, stale_on=TimeoutError)(abs)
-    with pytest.raises(ConfigError, match="no effect without stale_ttl="):
-        cache.get_or_set("a", 1, stale_on=TimeoutError)
-    assert "a" not in cache
-    assert Node(stale_ttl=60).get_or_set("a", 1, stale_on=TimeoutError) == 1

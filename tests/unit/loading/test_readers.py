@@ -35,13 +35,16 @@ def saver(cache, key="user:{user_id}", **options):
 )
 def test_the_ttl_is_that_of_the_reader_also_if_that_is_defined_later(cache, options, ttl):
     save = saver(cache)
-    _reader = cache.cached(**{"key": "user:{user_id}", **options})(load)
+    _reader = cache.cached(**{"key": "user:{user_id}", "ignore": ["team"], **options})(load)
     save(1)
     assert cache.ttl("user:1") == ttl
 
 
 def test_other_names_of_parameters_and_other_keys(cache):
-    _readers = [cache.cached(ttl=ttl, key=key)(load) for ttl, key in ((60, "user:{user_id}"), (20, "user:{team}"))]
+    _readers = [
+        cache.cached(ttl=ttl, key=key, ignore=["user_id", "team"])(load)
+        for ttl, key in ((60, "user:{user_id}"), (20, "user:{team}"))
+    ]
     automatic = cache.cached(ttl=10, version=2)(load)
     cache.namespace("page", ttl=90)
     for key in ("user:{name}", "user:{name}:cart", "page:{name}", lambda name: automatic.key(name)):  # noqa: PLW0108
@@ -51,7 +54,7 @@ def test_other_names_of_parameters_and_other_keys(cache):
 
 
 def test_a_ttl_of_its_own_wins_and_cache_if_holds(cache):
-    reader = cache.cached(ttl=60, key="user:{user_id}", cache_if=lambda user: user["lasts"] < 10)(load)
+    reader = cache.cached(ttl=60, key="user:{user_id}", ignore=["team"], cache_if=lambda user: user["lasts"] < 10)(load)
     cache.writes("user:{user_id}", ttl=600)(load)(1)
     reader(2)
     saver(cache)(2)
@@ -60,7 +63,7 @@ def test_a_ttl_of_its_own_wins_and_cache_if_holds(cache):
 
 
 def test_the_tags_are_those_of_the_reader_or_the_key_is_deleted(cache):
-    reader = cache.cached(key="user:{user_id}", tags=["team:{team}"])(lambda user_id, team: 0)
+    reader = cache.cached(key="user:{user_id}", ignore=["team"], tags=["team:{team}"])(lambda user_id, team: 0)
     saver(cache)(1, "blue")
     reader(2, "blue")
     cache.writes("user:{user_id}")(lambda user_id: 1)(2)

@@ -7,7 +7,6 @@ import contextvars
 import sqlite3
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
 
 import pytest
 import trio
@@ -205,7 +204,7 @@ def test_a_parameter_named_keep_stale_stays_an_argument():
 
 
 def test_a_hit_late_in_the_ttl_starts_one_refresh_in_another_thread():
-    source = Source(refresh_ahead=0.8)
+    source = Source(refresh_ahead=0.8, background=True)
     source.load()
     source.clock.tick(7.9)
     assert (source.load(), source.cache._flights.background.is_idle()) == (1, True)
@@ -219,7 +218,7 @@ def test_a_hit_late_in_the_ttl_starts_one_refresh_in_another_thread():
 
 @pytest.mark.parametrize("fault", ["raises", "is not stored"])
 def test_a_refresh_without_a_result_is_not_repeated_by_each_hit(fault):
-    source = Source(refresh_ahead=0.5, cache_if=lambda number: number == 1)
+    source = Source(refresh_ahead=0.5, background=True, cache_if=lambda number: number == 1)
     source.load()
     source.clock.tick(6)
     source.error = TimeoutError() if fault == "raises" else None
@@ -240,7 +239,7 @@ def test_three_nodes_under_steady_calls_never_wait_and_refresh_once():
             wait_until(bool, 0.2)
             return len(runs)
 
-        services = [node.cached(key="report", ttl=20, refresh_ahead=0.8)(report) for node in cluster]
+        services = [node.cached(key="report", ttl=20, refresh_ahead=0.8, background=True)(report) for node in cluster]
         services[0]()
         for refresh in range(2, 5):
             cluster.advance("16.1s")
@@ -253,7 +252,7 @@ def test_three_nodes_under_steady_calls_never_wait_and_refresh_once():
 @pytest.mark.parametrize("why", ["expired", "invalidated"])
 def test_a_miss_waits_for_the_refresh_of_another_node_unless_that_is_outdated(why):
     with MemoryCluster(2) as cluster, ThreadPoolExecutor(1) as pool:
-        one, two = (Source(node, ttl=20, refresh_ahead=0.8) for node in cluster)
+        one, two = (Source(node, ttl=20, refresh_ahead=0.8, background=True) for node in cluster)
         one.load()
         cluster.advance("19s")
         one.gate.clear()
@@ -270,7 +269,7 @@ def test_a_miss_waits_for_the_refresh_of_another_node_unless_that_is_outdated(wh
 
 
 def test_a_slow_refresh_goes_on_after_the_soft_timeout():
-    source = Source(stale_ttl="1h", soft_timeout="10ms")
+    source = Source(stale_ttl="1h", soft_timeout="10ms", background=True)
     source.load()
     source.clock.tick(11)
     source.gate.clear()
@@ -280,7 +279,7 @@ def test_a_slow_refresh_goes_on_after_the_soft_timeout():
 
 
 def test_a_quick_refresh_gives_its_caller_the_result_or_the_error():
-    source = Source(stale_ttl="1h", soft_timeout=60, stale_on=TimeoutError)
+    source = Source(stale_ttl="1h", soft_timeout=60, background=True, stale_on=TimeoutError)
     source.load()
     source.clock.tick(11)
     assert source.load() == 2
@@ -295,7 +294,7 @@ def test_a_quick_refresh_gives_its_caller_the_result_or_the_error():
 
 
 def test_a_refresh_in_the_background_ends_an_outage_of_all_keys():
-    source = Source(stale_ttl="1h", soft_timeout=60)
+    source = Source(stale_ttl="1h", soft_timeout=60, background=True)
     first = list(map(source.load, range(4)))
     source.clock.tick(11)
     source.error = TimeoutError()
@@ -308,7 +307,7 @@ def test_a_refresh_in_the_background_ends_an_outage_of_all_keys():
 def test_a_refresh_has_the_variables_of_its_caller_but_not_its_transaction():
     clock, tenant = FakeClock(), contextvars.ContextVar("tenant")
     cache = Node(clock=clock)
-    load = cache.cached(key="k", ttl=10, stale_ttl=60, soft_timeout=60)(lambda: tenant.get())  # noqa: PLW0108
+    load = cache.cached(key="k", ttl=10, stale_ttl=60, soft_timeout=60, background=True)(lambda: tenant.get())  # noqa: PLW0108
     tenant.set("first")
     load()
     clock.tick(11)
@@ -324,7 +323,9 @@ def test_a_key_that_depends_on_the_thread_is_refreshed_by_its_caller(caplog):
     def tenant():
         return getattr(own, "tenant", "public")
 
-    load = cache.cached(key=tenant, ttl=10, stale_ttl=60, soft_timeout=60)(lambda: runs.append(tenant()) or len(runs))
+    load = cache.cached(key=tenant, ttl=10, stale_ttl=60, soft_timeout=60, background=True)(
+        lambda: runs.append(tenant()) or len(runs)
+    )
     own.tenant = "acme"
     load()
     clock.tick(11)
@@ -332,24 +333,8 @@ def test_a_key_that_depends_on_the_thread_is_refreshed_by_its_caller(caplog):
     assert "its key= depends on the thread" in caplog.text
 
 
-def test_a_connection_stays_in_the_thread_of_its_caller(caplog):
-    clock = FakeClock()
-
-    @Node(clock=clock).cached(ttl=10, stale_ttl=60, refresh_ahead=0.5, ignore=["database"])
-    def load(database):
-        return database.execute("select random()").fetchone()
-
-    with closing(sqlite3.connect(":memory:")) as database:
-        first = load(database)
-        clock.tick(6)
-        assert load(database) == first
-        clock.tick(6)
-        assert load(database) != first
-    assert "is not refreshed in the background" in caplog.text
-
-
 def test_refreshes_are_bounded_and_end_at_close():
-    source, keys = Source(refresh_ahead=0.5), range(MOST_RUNS + 5)
+    source, keys = Source(refresh_ahead=0.5, background=True), range(MOST_RUNS + 5)
     first = list(map(source.load, keys))
     source.clock.tick(6)
     source.gate.clear()
@@ -368,7 +353,7 @@ def test_a_coroutine_is_refreshed_in_a_task_that_close_cancels(run):
     clock, runs, ended = FakeClock(), [], []
     cache = Node(clock=clock)
 
-    @cache.cached_many(key="k:{}", ttl=10, refresh_ahead=0.5)
+    @cache.cached_many(key="k:{}", ttl=10, refresh_ahead=0.5, background=True)
     async def load(ids):
         runs.append(ids)
         try:
@@ -396,7 +381,7 @@ def test_a_coroutine_is_refreshed_in_a_task_that_close_cancels(run):
     [
         *(({"refresh_ahead": share}, "a share of the ttl") for share in (0, 1, 80, True, "0.8", float("nan"))),
         ({"refresh_ahead": 0.8, "ttl": None}, "no effect with ttl=None"),
-        ({"soft_timeout": 1}, "no effect without stale_ttl="),
+        ({"soft_timeout": 1, "background": True}, "no effect without stale_ttl="),
     ],
 )
 def test_options_that_cannot_hold_are_refused(options, text):
@@ -409,7 +394,7 @@ def test_a_refresh_stores_no_result_of_arguments_that_the_caller_has_changed(has
     clock, gate, runs = FakeClock(), threading.Event(), []
     cache = Node(clock=clock)
 
-    @cache.cached(ttl=10, refresh_ahead=0.5)
+    @cache.cached(ttl=10, refresh_ahead=0.5, background=True)
     async def orders(query):
         runs.append(None)
         await aeventually(lambda: len(runs) == 1 or gate.is_set())
@@ -441,7 +426,7 @@ def counts(cache):
     "options", [{"cache_if": lambda number: number == 1}, {"ttl": lambda number: 10 * (number == 1)}]
 )
 def test_after_a_refresh_that_was_rejected_callers_get_the_answer_of_the_source(options):
-    source = Source(stale_ttl="1d", refresh_ahead=0.8, **options)
+    source = Source(stale_ttl="1d", refresh_ahead=0.8, background=True, **options)
     source.load()
     source.clock.tick(11)
     assert source.load() == 1
@@ -451,7 +436,7 @@ def test_after_a_refresh_that_was_rejected_callers_get_the_answer_of_the_source(
 
 @pytest.mark.parametrize(("error", "answer"), [(RuntimeError("outside of a request"), 3), (TimeoutError(), 1)])
 def test_after_an_error_the_caller_refreshes_unless_the_source_gave_no_answer(error, answer):
-    source = Source(stale_ttl="1d", refresh_ahead=0.8)
+    source = Source(stale_ttl="1d", refresh_ahead=0.8, background=True)
     source.load()
     answers = []
     for source.error in (error, None, None):
@@ -466,7 +451,7 @@ def test_after_a_refresh_whose_loop_has_ended_the_caller_refreshes(loop):
     clock, rates = FakeClock(), [10]
     cache = Node(clock=clock)
 
-    @cache.cached(ttl=10, stale_ttl="1d", refresh_ahead=0.8)
+    @cache.cached(ttl=10, stale_ttl="1d", refresh_ahead=0.8, background=True)
     async def rate():
         await aeventually(lambda: rates)
         return rates.pop()
@@ -481,8 +466,8 @@ def test_after_a_refresh_whose_loop_has_ended_the_caller_refreshes(loop):
 
 
 def test_refreshes_that_hang_hold_up_no_other_result():
-    slow = Source(stale_ttl="1d", refresh_ahead=0.8)
-    other = Source(slow.cache, key="other:{key}", stale_ttl="1d", refresh_ahead=0.8)
+    slow = Source(stale_ttl="1d", refresh_ahead=0.8, background=True)
+    other = Source(slow.cache, key="other:{key}", stale_ttl="1d", refresh_ahead=0.8, background=True)
     list(map(slow.load, range(MOST_RUNS + 1)))
     other.load()
     slow.clock.tick(11)

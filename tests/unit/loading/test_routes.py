@@ -12,8 +12,6 @@ from starlette.responses import Response
 
 from crdtcache import Node
 from tests.extras import needed
-from tests.unit.loading.test_cached import in_threads, waiters
-from tests.waiting import eventually
 
 
 class Account:
@@ -47,7 +45,7 @@ def test_the_advised_template_keeps_all_calls_apart():
 @pytest.mark.parametrize("key", [None, "page:{request}"])
 def test_the_advice_for_a_request_is_the_cache_of_responses(key):
     with pytest.raises(TypeError, match="cached_response") as refusal:
-        Node().cached(key=key)(lambda request: None)(request_for(1))
+        Node().cached(key=key)(lambda request: None).key(request_for(1))
     assert "ignore=" not in str(refusal.value)
     assert ".url" not in str(refusal.value)
 
@@ -64,40 +62,15 @@ def test_no_advice_names_an_id_that_does_not_exist(key):
 )
 def test_a_template_takes_a_url(kind):
     page = Node().cached(key="page:{url}")(lambda url: None)
-    assert page.key(kind("https://example.org/a?b=1")) == "page:https://example.org/a?b=1"
+    assert page.key(kind("https://example.org/a?b=1")) == page.key("https://example.org/a?b=1")
 
 
-def test_only_the_calls_that_change_their_response_are_not_stored(monkeypatch):
-    monkeypatch.setattr("crdtcache.loading.misses.loader.SLOW_S", 1_000)  # also for a quick function
-    cache = Node()
-
-    @cache.cached(key="seat:{number}")
+def test_a_call_that_can_change_a_response_always_runs():
+    @Node().cached(key="seat:{number}", ignore=["response"])
     def seat(number, response):
-        if number == 13:
-            response.status_code = 404
+        response.status_code = 404
 
-    for number in 12, 13, 14:
-        seat(number, Response())
-    assert sorted(cache) == ["seat:12", "seat:14"]
-
-
-def test_callers_that_wait_get_their_own_cookies():
-    cache = Node()
-    responses = []
-
-    @cache.cached(key="basket")
-    def basket(response):
-        eventually(lambda: responses or waiters(cache) == 2)
-        responses.append(response)
-        response.set_cookie("basket", str(id(response)))
-        return id(response)
-
-    assert len(set(in_threads(*[lambda: basket(Response())] * 3))) == 3
-
-
-def test_a_route_takes_a_stand_in_for_its_request():
-    class Fake:
-        __class__ = Request  # as in `Mock(spec=Request)`
-
-    menu = Node().cached(key="menu")(lambda request, response: "soup")
-    assert menu(request=Fake(), response=Response()) == "soup"
+    responses = [Response(), Response()]
+    for response in responses:
+        seat(13, response)
+    assert [response.status_code for response in responses] == [404, 404]

@@ -23,7 +23,7 @@ Database = Annotated[Session, Depends(get_session)]
 
 
 @app.get("/prices/{item}")
-@cache.cached(ttl="1h", key="price:{item}")
+@cache.cached(ttl="1h", key="price:{item}", ignore=["session"])
 def show(item: int, session: Database) -> Item:
     return session.get(Item, item)
 

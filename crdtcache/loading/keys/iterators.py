@@ -1,0 +1,43 @@
+"""Keeps a function that is given as `key=` or `tags=` from using up an iterator, which the call itself still needs."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any, NoReturn, TypeVar
+
+from crdtcache.errors import ArgumentTypeError
+
+T = TypeVar("T")
+
+
+class UsesUpIterator(ArgumentTypeError):
+    """A function for keys or tags has read from an iterator. The call must not begin."""
+
+
+class _Unread:
+    """Stands in for an iterator. It has all of its attributes, but none of its items."""
+
+    def __init__(self, iterator: object) -> None:
+        self.__iterator = iterator
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self.__iterator, name)
+
+    def __iter__(self) -> NoReturn:
+        raise UsesUpIterator(
+            f"the function in key= or tags= would use up an argument ({type(self.__iterator).__name__}), and leave "
+            "the call nothing; pass a list"
+        )
+
+    __next__ = __iter__
+
+
+def _spared(argument: object) -> object:
+    kind = type(argument)
+    # A file is left alone, because the function can read it and seek back.
+    return _Unread(argument) if issubclass(kind, Iterator) and not hasattr(kind, "seek") else argument
+
+
+def sparing_iterators(make: Callable[..., T], args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> T:
+    """The result of `make(*args, **kwargs)`. Raises `UsesUpIterator` if that reads from an iterator."""
+    return make(*map(_spared, args), **{name: _spared(each) for name, each in kwargs.items()})
