@@ -103,13 +103,13 @@ class Subscription:
         "_handlers",
         "_owner",
         "_ran",
+        "_topics",
         "at_end",
         "kinds",
         "number",
         "once",
         "prefix",
         "receive",
-        "topics",
     )
 
     def __init__(self, owner: Subscriptions, kinds: tuple[str, ...], prefix: Prefix, *, once: bool) -> None:
@@ -123,8 +123,8 @@ class Subscription:
         self.at_end: Callable[[], object] | None = None  # called when the node is closed
         self.kinds = kinds
         self.prefix = prefix
-        #: With `scope="one"`: the topic of each kind, which is the same on all nodes. Rule: "deputy" (N17).
-        self.topics = {kind: xxh3_64_intdigest(ascii((kind, prefix)).encode()) for kind in kinds if once}
+        # With `scope="one"`: the topic of each kind, which is the same on all nodes. Rule: "deputy" (N17).
+        self._topics = {kind: xxh3_64_intdigest(ascii((kind, prefix)).encode()) for kind in kinds if once}
 
     def renew(self) -> None:
         """Drop all queued events. A forked child does that together with resetting the handlers' thread."""
@@ -164,7 +164,7 @@ class Subscription:
         if event.round and self._owner.thread.refuses(event.round):
             return
         # Decide now, as the other nodes do. The members may have changed by the time that a slow handler is free.
-        if self.once and not self._owner.is_ours(event, self.topics[event.kind]):
+        if self.once and not self._owner.is_ours(event, self._topics[event.kind]):
             return
         dropped = self._buffer.dropped
         self._buffer.put(event)
@@ -353,7 +353,7 @@ class Subscriptions:
     @property
     def topics(self) -> frozenset[int]:
         """The topics of the subscriptions with `scope="one"`."""
-        return frozenset(topic for subscription in self._with_scope_one for topic in subscription.topics.values())
+        return frozenset(topic for each in self._with_scope_one for topic in each._topics.values())  # noqa: SLF001
 
     def needs_every_event(self) -> bool:
         """Whether there is a watch, or a handler whose events no other node would handle in its place."""
