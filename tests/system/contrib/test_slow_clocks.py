@@ -137,3 +137,19 @@ def test_a_value_that_is_set_right_after_its_delete_outlives_a_crossing(one_copy
         sim.request(lambda shop: shop.cache.delete("motto"), at=slow)
         sleep(1)
         assert [sim.call(lambda shop: shop.cache.get("motto"), at=host) for host in sim.hosts] == ["new", "new"]
+
+
+def test_a_change_counts_although_a_gateway_has_replaced_it_on_its_way():
+    rows = {"queries": 0}
+    with Simulation(lambda cache: Shop(cache, rows), 4, regions=["eu", "us"], one_copy_per_host="process") as sim:
+        sim.fault("skew", "us", 600, by=-0.03)
+        sleep(2)
+        for item, host in enumerate(["eu-1", "eu-2"]):  # one of them is the gateway
+            rows[item] = 1
+            sim.request(Shop.serve, lambda shop, item=item: ENDINGS["delete"](shop, item), "POST", at=host)
+            sleep(0.002)
+            sim.call(Shop.serve, lambda shop, item=item: shop.by_hand(item, 0), at=host)
+            rows[item] = 2
+            sim.call(Shop.serve, lambda shop, item=item: ENDINGS["delete"](shop, item), "POST", at="us-1", worker=0)
+            sleep(1)
+            assert sim.call(Shop.serve, lambda shop, item=item: shop.by_hand(item, 0), at=host) == 2
