@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections import OrderedDict
 
 from crdtcache.core.clock import COUNTER_BITS, STEP, Clock, Reading
-from crdtcache.core.entry import AS_OF, DEAD, EXPIRES, STAMP, STATE, Entry, Key, is_pinned
+from crdtcache.core.entry import AS_OF, DEAD, EXPIRES, GHOST, LIVE, STAMP, STATE, Entry, Key, is_pinned
 from crdtcache.core.map.clears import Clears
 from crdtcache.core.map.counters import Counters
 from crdtcache.core.map.crossed_changes import Crossings, changed_at
@@ -150,6 +150,8 @@ class LoadOrder:
         crossings = self.crossings
         if not (crossings.of_keys or crossings.of_clears) or loaded[AS_OF] == loaded[STAMP] or is_pinned(loaded):
             return False
+        if follows_no_removal(loaded):
+            return False
         stored = self._table.entries.get(key)
         has_ended = stored is not None and (stored[STATE] == DEAD or 0 < stored[EXPIRES] <= wall_ms)
         if stored is not None and has_ended and changed_at(stored) == stored[AS_OF]:
@@ -208,6 +210,11 @@ class LoadOrder:
 def is_fill(entry: Entry) -> bool:
     """Whether `entry` is the value of a `set` that has followed a miss. It is ordered as a load, but is none."""
     return entry[AS_OF] != entry[STAMP] and entry[AS_OF] & _LAST in (FILL, FILL_AFTER_REMOVAL, FILL_AT_REMOVAL)
+
+
+def follows_no_removal(entry: Entry) -> bool:
+    """Whether `entry` is a `set` that is dated back and has replaced no recent tombstone. No crossing (A6) ends it."""
+    return entry[STATE] in (LIVE, GHOST) and entry[AS_OF] & _LAST == FILL
 
 
 def is_presumed(as_of: int) -> bool:

@@ -16,7 +16,8 @@ class Shop:
         self.cache = cache
         self.rows = rows
         self.app = CrdtCacheWSGI(lambda environ, _: [environ["view"](self)], cache)
-        self.price = cache.cached(ttl="1h", key="price:{item}", tags=["item:{item}"], stale_ttl="1h")(self.query)
+        cached = cache.cached(ttl="1h", key="price:{item}", ignore=["takes"], tags=["item:{item}"], stale_ttl="1h")
+        self.price = cached(self.query)
 
     def query(self, item, takes):
         row = self.rows[item]
@@ -153,3 +154,19 @@ def test_a_change_counts_although_a_gateway_has_replaced_it_on_its_way():
             sim.call(Shop.serve, lambda shop, item=item: ENDINGS["delete"](shop, item), "POST", at="us-1", worker=0)
             sleep(1)
             assert sim.call(Shop.serve, lambda shop, item=item: shop.by_hand(item, 0), at=host) == 2
+
+
+@ROLES
+def test_two_crossed_sets_do_not_end_a_conditional_one(one_copy_per_host):
+    def write_twice(shop):
+        shop.cache.set("motto", "first")
+        shop.cache.set("motto", "last", if_present=True)
+
+    with two_shops(one_copy_per_host, 0.03) as (sim, rows):
+        rows[0] = 0
+        quick, slow = sim.hosts
+        sim.call(lambda shop: shop.price(0, 0), at=quick)
+        sim.request(write_twice, at=quick)
+        sim.request(lambda shop: shop.cache.set("motto", "other"), at=slow)
+        sleep(1)
+        assert [sim.call(lambda shop: shop.cache.get("motto"), at=host) for host in sim.hosts] == ["last", "last"]
