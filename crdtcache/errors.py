@@ -188,7 +188,7 @@ class NoAnswer(CrdtCacheError, TimeoutError):
     The replica was silent or still being filled, or the overflow store, disk or node that has the evicted value was
     silent. Nothing has changed, and the key may well exist. Fail the request, and do not replace the value.
 
-    A scan such as `cache_clear` raises it if it could not list all keys. It has then deleted only some.
+    A scan such as `delete_pattern` raises it if it could not list all keys. It has then deleted only some.
     A listing such as `items()` raises it in a worker whose replica stays away.
 
     A write of a worker raises it if the worker has had no replica for so long that its queue of writes is full.

@@ -126,15 +126,17 @@ int table_add_types(PyObject *module);
 /* Whether `key` has exactly the types and the depth of keys. Only those can be stored. */
 bool is_key(PyObject *key);
 
-/* `crdtcache.core.entry.is_own_tag` */
-static inline bool is_own_tag(PyObject *key)
+static inline bool begins_with(PyObject *key, const char *prefix)
 {
-    static const char prefix[] = "__tag__:__own__";
-    bool fits = PyUnicode_CheckExact(key) && PyUnicode_GET_LENGTH(key) >= (Py_ssize_t)sizeof prefix - 1;
+    bool fits = PyUnicode_CheckExact(key) && PyUnicode_GET_LENGTH(key) >= (Py_ssize_t)strlen(prefix);
     for (Py_ssize_t i = 0; fits && prefix[i]; i++)
         fits = PyUnicode_READ_CHAR(key, i) == (Py_UCS4)prefix[i];
     return fits;
 }
+
+#define OWN_TAG "__tag__:__own__" /* of `crdtcache.core.entry` */
+
+static inline bool is_own_tag(PyObject *key) { return begins_with(key, OWN_TAG); }
 
 /* The accounted bytes of a key or value. */
 int64_t weight(PyObject *object);

@@ -12,12 +12,14 @@ from typing import Final, TypeAlias
 
 import msgpack
 
-from crdtcache.core.entry import TAGGED, VALUE, Entry, Key, Packed, Value, is_key, is_tagged, key_bytes
+from crdtcache.core.entry import TAGGED, VALUE, Entry, Key, Packed, Value, is_key, is_tagged, key_bytes, pack
 from crdtcache.core.wire.array_heads import check_heads
 from crdtcache.errors import EncodeError
 from crdtcache.values.format import cause_of
 
 __all__ = ["TAGGED", "TagVersions", "is_tagged", "overhead", "tag_versions_in", "unwrap", "wrap"]
+
+_SMALL: Final = 16_384
 
 TagVersions: TypeAlias = tuple[tuple[Key, int, int], ...]
 """For each tag, the key and the version of its entry."""
@@ -33,7 +35,9 @@ def wrap(stored: Value, tag_versions: TagVersions) -> Value:
     if not tag_versions:
         return stored
     is_packed = stored.__class__ is Packed
-    return Packed(b"\x03" + msgpack.packb([stored, is_packed, tag_versions]))
+    # The shared packer is faster, but would keep a buffer as large as the largest value.
+    is_large = isinstance(stored, (str, bytes)) and len(stored) > _SMALL
+    return Packed(b"\x03" + (msgpack.packb if is_large else pack)([stored, is_packed, tag_versions]))
 
 
 def unwrap(envelope: Packed) -> tuple[Value, TagVersions]:
