@@ -5,21 +5,27 @@ from __future__ import annotations
 from typing import Any
 
 from crdtcache.admin.inspect_key import sentence
-from crdtcache.admin.similar_keys import DJANGO_DEFAULT, is_djangos, similar_keys
+from crdtcache.admin.inspect_value import ValueInspector
+from crdtcache.admin.similar_keys import DJANGO_DEFAULT, is_djangos, similar_keys, tags_like
 from crdtcache.cache.interfaces.cluster_view import Readiness
 from crdtcache.cache.state.node_state import NodeState
 from crdtcache.config.settings import Settings
-from crdtcache.core.entry import VALUE, Packed
+from crdtcache.core.entry import LIVE, STATE, VALUE, Entry, Packed
+from crdtcache.core.map.internal_keys import TAG
 from crdtcache.core.wire.regional import regional_key
 from crdtcache.errors import EncodeError
+from crdtcache.loading.functions.readers import Readers
 from crdtcache.loading.loader_api import LoaderApi
 
 
 class Inspector:
     """Explains the keys of one node."""
 
-    def __init__(self, state: NodeState, loads: LoaderApi, settings: Settings) -> None:
-        self._state, self._loads, self._reader = state, loads, loads.reader
+    def __init__(self, state: NodeState, loads: LoaderApi, readers: Readers, settings: Settings) -> None:
+        self._state = state
+        self._loads = loads
+        self._reader = loads.reader
+        self._readers = readers
         self._settings = settings
 
     def inspect(self, key: Any) -> str:
@@ -33,6 +39,8 @@ class Inspector:
             return own
         if self._state.cluster.readiness() is Readiness.SILENT:
             return own
+        if tags := tags_like(self._reader, key):
+            return f"{own}; but {tags[0]!r} is a tag: {self._explain(TAG + tags[0])}"
         for stored in similar_keys(self._reader, key):
             if is_djangos(stored, key):
                 return f"{own}; but Django's cache has it under another key: {self._explain(stored)}"
@@ -51,20 +59,17 @@ class Inspector:
         if entry is None and self._state.cluster.readiness() is Readiness.SILENT:
             return f"{key!r} is not here, and the replica that this node follows does not answer"
         bootstrapping = not self._state.cluster.can_serve()
-        unreadable = ""
-        try:
-            if entry is not None and isinstance(entry[VALUE], Packed):
-                self._loads.converter.unpack(entry[VALUE], own_key)
-        except EncodeError as error:
-            unreadable = str(error)
         if self._loads.is_guard(key):
             regional = regional_key(self._settings.region, key)
             return f"{key!r} has a value of its own in each region: {self.inspect(regional)}"
-        if (tag := self._reader.invalid_tag(self._reader.visible(key))) is not None:
-            why = f"its tag {tag!r} was invalidated or lost" if tag else "it was invalidated"
-            return f"{key!r} is not here: {why} after the value was made"
+        remarks: list[str] = []
+        if (visible := self._reader.visible(key)) is not None:
+            value = ValueInspector(self._state, self._loads, key, visible)
+            if why := value.why_invalid():
+                return f"{key!r} is not here: {why}"
+            remarks += value.remarks(self._readers)
         refused = [each for each in list(self._loads.outcomes.refused) if each[0] == key]
-        return sentence(
+        first = sentence(
             key,
             entry,
             clear_version,
@@ -76,8 +81,27 @@ class Inspector:
             evicted=evicted,
             here=here,
             largest=self._loads.converter.largest,
-            unreadable=unreadable,
+            unreadable="" if self._loads.is_replica_process else why_unreadable(self._loads, own_key, entry),
             bootstrapping=bootstrapping,
             refused=refused[-1][1:] if refused else None,
             now_ms=reading.wall_ms,
         )
+        return "; ".join([first, *remarks])
+
+
+def why_unreadable(loads: LoaderApi, key: Any, entry: Entry | None) -> str:
+    """Why this process cannot decode the value in `entry`, or "". Unlike a lookup, it logs and counts nothing."""
+    try:
+        if entry is not None and isinstance(entry[VALUE], Packed):
+            loads.converter.unpack(entry[VALUE], loads.converter.as_key(key))
+    except EncodeError as error:
+        return str(error)
+    return ""
+
+
+def has_value(loads: LoaderApi, key: Any) -> bool:
+    """Whether a valid value of `key` is in memory. A replica process lacks the app's classes, and judges none."""
+    entry = loads.reader.present(key)
+    if entry is None or entry[STATE] != LIVE:
+        return False
+    return loads.is_replica_process or not why_unreadable(loads, key, entry)

@@ -78,6 +78,14 @@ groups:
           summary: "{{ $labels.instance }} exceeds max_bytes=, or loses more than cached values to keep it"
           description: Raise max_bytes=. `crdtcache status` says what has no room.
 
+      - alert: CrdtcacheRefreshFailing
+        expr: max by (job, instance) (crdtcache_condition{kind="refresh"}) > 0
+        for: 360s
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} serves stale results, because a cached function keeps failing"
+          description: Repair the source of that function. `crdtcache status` names the function and its exception.
+
       # For each target that has shown a node within a day, whether its scrape fails or merely lacks the node.
       - alert: CrdtcacheMetricsDown
         expr: up and on (job, instance) last_over_time(crdtcache_info[1d]) unless on (job, instance) crdtcache_info

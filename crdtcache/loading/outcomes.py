@@ -3,11 +3,21 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
-from typing import Final
+from collections.abc import Callable, Hashable
+from typing import Final, NamedTuple
 
 # The most functions and namespaces in `Outcomes.faults`. A program may make a namespace for each user.
 _MOST_NAMES: Final = 10_000
+_MOST_FAILING: Final = 1_000
+
+
+class Failure(NamedTuple):
+    """The refreshes of one key that have failed in a row."""
+
+    name: str  # of the function
+    error: str  # the class of the last exception; its text may hold a user's data
+    count_in_a_row: int
+    last_ms: int
 
 
 class Outcomes:
@@ -26,6 +36,8 @@ class Outcomes:
         self.faults: dict[str, str] = {}
         #: The last results that could not be stored, each with key, Unix ms and reason.
         self.refused: deque[tuple[object, int, str]] = deque(maxlen=100)
+        #: The keys whose last refresh has failed.
+        self.failing: dict[Hashable, Failure] = {}
         self._wall_ms = wall_ms
         self._note_once = note_once
 
@@ -37,6 +49,14 @@ class Outcomes:
         self.unstored += 1
         self.refused.append((key, self._wall_ms(), str(error).partition(": ")[0]))
         self._note_once(f"unstored {name}", f"a result of {name} is not cached: {error}")
+
+    def note_failure(self, name: str, key: Hashable, error: Exception) -> None:
+        """Record that the function `name` has raised `error` while it refreshed `key`."""
+        if len(self.failing) >= _MOST_FAILING and key not in self.failing:
+            self.failing.clear()
+        now_ms = self._wall_ms()
+        former = self.failing.get(key, Failure(name, "", 0, now_ms))
+        self.failing[key] = Failure(name, type(error).__name__, former.count_in_a_row + 1, now_ms)
 
     def note_result(self, name: str, fault: str) -> None:
         """Record for `status()` why a result of `name` was not stored, or "" if it was.

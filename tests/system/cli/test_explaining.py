@@ -2,6 +2,7 @@
 
 import json
 import tempfile
+from dataclasses import dataclass
 
 import pytest
 
@@ -9,6 +10,7 @@ from crdtcache import Node
 from crdtcache.cli import commands
 from crdtcache.network.control_client import nodes
 from crdtcache.testing import LocalCluster
+from tests.ports import free_port
 from tests.waiting import eventually
 
 
@@ -61,6 +63,11 @@ def test_a_command_that_changes_nothing_fails_and_names_the_right_one(run, desk,
     assert desk["title:7"] == desk[":1:title:8"] == "old"
 
 
+def test_clear_says_that_it_has_ended_the_tags_of_a_namespace(run, desk):
+    assert run("clear", "tenant")[:2] == (0, "deleted on every node: the values with a tag that begins with 'tenant:'")
+    assert "title:7" not in desk
+
+
 def test_an_empty_tag_is_refused(run, desk):
     status, _, err = run("invalidate", "")
     assert status == 2
@@ -97,3 +104,25 @@ def test_inspect_shows_a_region_that_is_cut_off_and_no_regional_value(run):
         assert "a secret" not in said
         cluster.cut("eu", "us")
         assert regions_of(run, "patient:7", eu) == {"us": "does not answer"}
+
+
+@dataclass
+class Ticket:
+    title: str
+
+
+def test_a_replica_process_does_not_judge_classes_and_looking_counts_nothing(run, monkeypatch, caplog):
+    monkeypatch.setenv("TMPDIR", tempfile.gettempdir())
+    with Node(peers=[f"127.0.0.1:{free_port()}"], listen="127.0.0.1:0", one_copy_per_host="process") as worker:
+
+        @worker.cached(key="ticket:{number}")
+        def ticket(number) -> Ticket:
+            return Ticket("printer")
+
+        ticket(7)
+        eventually(lambda: run("inspect", "ticket:7")[1].startswith("2 of 2 nodes here have it"))
+        assert "cannot be read" not in run("inspect", "ticket:7")[1]
+        assert run("get", "ticket:7")[:2] == (0, "Ticket(title='printer')")
+        statuses = map(json.loads, run("status", "--json")[1].splitlines())
+        assert [status["stats"]["unreadable"] for status in statuses] == [0, 0]
+    assert "cannot be read" not in caplog.text
