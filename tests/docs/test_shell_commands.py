@@ -86,7 +86,7 @@ def test_the_table_of_commands_works_from_top_to_bottom():
     table.remove(FORGET)  # its own test has a host that is off
     with short_folder() as folder:
         [host] = hosts(folder, "eu")
-        with host.serving("import crdtcache; crdtcache.connect()['user:42'] = 'Grace'"):
+        with host.serving("import crdtcache; crdtcache.connect().set('user:42', 'Grace', tags=['team:7'])"):
             eventually(lambda: host.attempt("crdtcache status").returncode == 0)
             printed = {call: host.run("echo yes | " + call.replace(" top", " top --count 1")) for call in table}
             assert printed["crdtcache keys user:"] == "user:42\n"
