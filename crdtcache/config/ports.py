@@ -17,7 +17,7 @@ class PortAddress(NamedTuple):
     """The parsed value of `resp=` or `http=`: where a port listens, and how it is secured.
 
     `scheme` is "redis" or "http". `password` is empty if clients need none. `cert` and `key` are PEM files, or empty
-    without TLS. `confirms` says whether SET NX waits for the nodes of the region.
+    without TLS. `confirms` is the option `confirm`, which only a replica of 0.13.0 needs.
     """
 
     scheme: str

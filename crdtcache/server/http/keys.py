@@ -4,10 +4,10 @@
     PUT     keys/user:42    stores the body; `Cache-Control: max-age=60` is its time to live
     DELETE  keys/user:42    deletes it
 
-As with `Node.set`, success says that this node has the change. The others get it without a wait.
+As with `Node.set`, the success of a PUT says that this node has the value. A DELETE waits for the region.
 
-`If-Match: VERSION` writes only over this version, and `If-None-Match: *` only if there is no value. Both hold for the
-clients and threads of one node: another node may write at the same time, and the later write wins.
+`If-None-Match: *` writes only if there is no value, and has one winner in the region. `If-Match: VERSION` writes only
+over this version. Only a node without peers can promise that, so others refuse it.
 
 Decision: a response says `no-cache`, because any node may change the value before it expires. So a client that keeps
 it asks again, with `If-None-Match: VERSION`.
@@ -18,8 +18,8 @@ Decision: this is an ASGI app that reads the path itself. Starlette's patterns t
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
-from contextlib import aclosing
+from collections.abc import Awaitable, Callable
+from contextlib import aclosing, suppress
 from functools import partial
 from typing import Final
 
@@ -37,6 +37,7 @@ from crdtcache.server.http.access import fields_of
 from crdtcache.server.redis.conversion import text_of
 from crdtcache.server.redis.keyspace import Keyspace, LoadingError
 from crdtcache.server.redis.protocol import CommandError
+from crdtcache.timeouts import WAIT_S
 
 _MEDIA: Final[dict[type, str]] = {bytes: "application/octet-stream", dict: "application/json", list: "application/json"}
 _TIME_TO_LIVE: Final = re.compile(r"(?<![\w-])max-age\s*=\s*\"?(\d{1,15})(?![\w.])")
@@ -44,6 +45,14 @@ _PATH: Final = "/keys/"
 _METHODS: Final = ("GET", "HEAD", "PUT", "DELETE")
 _FILLING_S: Final = 10.0  # how long a request waits for a node that is being filled, as `fetch` does
 _DISABLED: Final = "this process has disabled its cache for now\n"
+
+
+class _Proposed(Response):
+    """Stands for the response to a PUT of a missing key, until the region has elected its winner."""
+
+    def __init__(self, has_won: Callable[[], Awaitable[bool]]) -> None:
+        super().__init__()
+        self.has_won = has_won
 
 
 class KeyResource:
@@ -108,7 +117,25 @@ class KeyResource:
         response = await self._with_key(key, at_once)
         if "retry-after" in response.headers and await self._keyspace.await_trust(_FILLING_S):
             response = await self._with_key(key, at_once)
+        return await self._confirmed(request.method, key, response)
+
+    async def _confirmed(self, method: str, name: str, response: Response) -> Response:
+        """The final response, after the wait for the region that `response` needs."""
+        if isinstance(response, _Proposed):
+            return await self._elected(response, name)
+        if method == "DELETE" and response.status_code == 204 and self._keyspace.region.has_rivals():
+            await self._keyspace.region.await_region(WAIT_S)
         return response
+
+    async def _elected(self, proposed: _Proposed, name: str) -> Response:
+        def created(reading: Reading) -> Response:
+            self._keyspace.begin(reading)
+            with suppress(CommandError):
+                if tag := self._tag(name.encode()):
+                    return Response(status_code=201, headers={"etag": tag})
+            return Response(status_code=201)
+
+        return await self._with_key(name, created) if await proposed.has_won() else _said(412, "it is here")
 
     async def _with_key(self, name: str, answer: Callable[[Reading], Response]) -> Response:
         """Call `answer` under the node's lock. A follower first fetches the key in a thread, to keep the loop free."""
@@ -121,6 +148,8 @@ class KeyResource:
         tag = self._tag(name)
         if method in ("GET", "HEAD"):
             return self._get(fields, name, tag)
+        if fields.get("if-match", "*").strip() != "*" and self._keyspace.region.has_rivals():
+            return _said(501, "another node may write at the same time, so If-Match cannot hold: take a lock instead")
         if (refusal := _other_version(fields, tag)) is not None:
             return refusal
         if has_tag(fields.get("if-none-match", ""), tag, weak=True):
@@ -164,6 +193,10 @@ class KeyResource:
             if found is None:
                 return _said(400, f"Cache-Control: {wish}: write the seconds, as in max-age=3600")
             expires = self._keyspace.now_ms + int(found[1]) * 1_000
+        is_over = expires is not None and expires <= self._keyspace.now_ms
+        if is_new and "if-none-match" in fields and not is_over and self._keyspace.region.has_rivals():
+            has_won = self._keyspace.propose(name, body, expires)
+            return _said(412, "it is here") if has_won is None else _Proposed(has_won)
         self._keyspace.put(name, body, expires)
         tag = self._tag(name)  # empty if max-age=0 has expired the value at once
         return Response(status_code=201 if is_new and tag else 204, headers={"etag": tag} if tag else None)

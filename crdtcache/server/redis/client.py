@@ -21,6 +21,7 @@ from crdtcache.server.redis.tracking import Recipient
 Task: TypeAlias = Callable[[], Awaitable[bytes | list[bytes]]]
 """The rest of a command that has to wait. It returns the reply, or a command to run in its place."""
 
+_LOST = "ERR another node has stored a missing key at the same time; the other writes of this command are done"
 _QUEUED = b"+QUEUED\r\n"
 _ALLOWED_BEFORE_AUTH = ("auth", "hello", "quit", "reset")
 _SUBSCRIPTIONS = ("subscribe", "unsubscribe", "psubscribe", "punsubscribe")
@@ -55,6 +56,7 @@ class Client(Recipient):
         "began_s",
         "database",
         "elsewhere",
+        "holds_replies",
         "last",
         "library",
         "library_version",
@@ -83,6 +85,7 @@ class Client(Recipient):
         # client.
         self.pauses = False
         self.task: Task | None = None  # the rest of the current command, see `wait`
+        self.holds_replies = False  # until the region has its removals
         self.atomic = False  # EXEC or a script is running, so no command can wait
         self.last = ""  # the name of the last command
         self.reset()
@@ -170,6 +173,16 @@ class Client(Recipient):
         assert not self.atomic, "the command has looked at it"
         self.task, self.pauses = task, True
         return b""
+
+    def confirmed(self, reply: bytes) -> bytes:
+        """Give `reply` once the region has confirmed the command's writes of missing keys, or else an error."""
+        if self.atomic or (have_won := self.keyspace.take_verdict()) is None:
+            return reply
+
+        async def later() -> bytes:
+            return reply if await have_won() else error(_LOST)
+
+        return self.wait(later)
 
     def waits_for_lua(self, args: list[bytes]) -> bool:
         """Whether the Lua process is not ready for a script. If so, the command `args` is run again once it is."""

@@ -197,7 +197,7 @@ def exec_(client: Client, args: list[bytes]) -> bytes:
             replies.append(reply if size <= LARGEST else _TOO_MUCH)
     finally:
         client.atomic = False
-    return array(replies)
+    return client.confirmed(array(replies))
 
 
 def _version(client: Client, database: int, name: bytes) -> object:

@@ -65,14 +65,18 @@ def _run(client: Client, source: bytes, digest: bytes, lists: list[list[bytes]],
         code, read_only = source[shebang.end() :], read_only or b"no-writes" in (shebang[1] or b"").split(b",")
     version, database, atomic = client.version, client.database, client.atomic
     client.atomic = True
+    has_failed = False
     try:
         reply = client.server.lua.run([code, digest, version, *lists], partial(_call, client, version, read_only))
+    except CommandError as refused:  # its writes until then stay, and need their elections
+        reply = error(str(refused))
+        has_failed = True
     finally:
         client.atomic = atomic
         client.select(database)  # undo any SELECT of the script
-    if not reply.startswith(b"-ERR Error compiling script"):
+    if not (has_failed or reply.startswith(b"-ERR Error compiling script")):
         client.server.scripts.add(digest, source)
-    return reply
+    return client.confirmed(reply)
 
 
 def _call(client: Client, version: int, read_only: bool, spoken: int, args: list[bytes]) -> bytes:

@@ -116,16 +116,18 @@ def set_(client: Client, args: list[bytes]) -> bytes:
 
 
 def _put_missing(client: Client, args: list[bytes], expires: int | None, won: bytes, lost: bytes | None) -> bytes:
-    """Store the value of a SET NX whose key is missing here, as a confirmed write if the port is set up for that.
+    """Store the value of a SET NX whose key is missing here, by an election if the node has peers.
 
     The reply is `won`, or `lost` if another writer gets the key. If `lost` is None, the command is run again instead,
     and so finds the winner's value.
     """
     keyspace = client.keyspace
-    if not keyspace.confirms or client.atomic or (expires is not None and expires <= keyspace.now_ms):
+    if not keyspace.region.has_rivals() or (expires is not None and expires <= keyspace.now_ms):
         keyspace.refuse_if_assumed_absent(args[1])
         keyspace.put_added(args[1], args[2], expires)
         return won
+    if client.atomic:
+        return won if keyspace.propose_now(args[1], args[2], expires) else lost or client.null
     has_won = keyspace.propose(args[1], args[2], expires)
     if has_won is None:
         return lost or client.null
@@ -163,7 +165,7 @@ def _waits_for_election(client: Client, args: list[bytes]) -> bool:
 
 @command("setnx", 3, "write denyoom fast", ONE_KEY)
 def setnx(client: Client, args: list[bytes]) -> bytes:
-    """Sets the value of a key if it is missing on this node."""
+    """Sets the value of a key if it is missing."""
     if _waits_for_election(client, args):
         return b""
     return ZERO if args[1] in client.keyspace else _put_missing(client, args, None, ONE, ZERO)
@@ -240,14 +242,20 @@ def mset(client: Client, args: list[bytes]) -> bytes:
 
 @command("msetnx", -3, "write denyoom", _PAIRS, since="1.0.1")
 def msetnx(client: Client, args: list[bytes]) -> bytes:
-    """Sets the values of several keys if all of them are missing on this node."""
+    """Sets the values of several keys if all of them are missing."""
     if len(args) % 2 == 0:
         raise CommandError("ERR wrong number of arguments for 'msetnx' command")
     if any(name in client.keyspace for name in args[1::2]):
         return ZERO
     client.keyspace.refuse_if_assumed_absent(*args[1::2])
-    mset(client, args)
-    return ONE
+    keyspace = client.keyspace
+    if not keyspace.region.has_rivals():
+        mset(client, args)
+        return ONE
+    keyspace.check_size(max(map(len, args[2::2])))
+    values = dict(zip(args[1::2], args[2::2], strict=True))
+    has_all = all(keyspace.propose_now(name, text, None) for name, text in values.items())
+    return client.confirmed(ONE if has_all else ZERO)
 
 
 # ---- parts of values ------------------------------------------------------------------------------------------------
@@ -343,6 +351,8 @@ def decrby(client: Client, args: list[bytes]) -> bytes:
 @command("incrbyfloat", 3, "write denyoom fast", ONE_KEY, since="2.6.0")
 def incrbyfloat(client: Client, args: list[bytes]) -> bytes:
     """Adds to a number with decimals, and returns the sum as text."""
+    if not client.keyspace.is_alone:
+        raise CommandError("ERR INCRBYFLOAT would lose the increments of other nodes: count smaller units by INCRBY")
     value = client.keyspace.get(args[1])
     total = _rounded(_decimal(value if value is not None else b"0") + _decimal(args[2]))
     text = _written(total)

@@ -1,4 +1,4 @@
-"""With `?confirm=region`, SET NX has one winner among connected nodes, and only its own client waits."""
+"""SET NX has one winner among connected nodes, and only its own client waits."""
 
 from __future__ import annotations
 
