@@ -175,7 +175,7 @@ class LockNotOwnedError(CrdtCacheError):
     The block has run, perhaps beside another holder. It is no `LockError`, so that a retry does not run it twice.
 
     >>> with cache.lock("report"):
-    ...     del cache["report"]
+    ...     cache.clear()
     Traceback (most recent call last):
         ...
     crdtcache.errors.LockNotOwnedError: the lock 'report' expired...

@@ -57,6 +57,7 @@ class Outsider:
                 "and this process lacks its CRDTCACHE_URL. For a cache of its own, use crdtcache:///NAME or listen=None"
             )
         if self.has_left():
+            self._state.use_after_close.note()
             raise StateError("this change would reach nobody: the node is closed; call start() to join again")
         if self._run.refusal and (refusal := self._roles.refusal()):
             raise StateError(f"this change would reach nobody: {refusal}")

@@ -8,14 +8,14 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Callable
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import wraps
 from typing import Any, NamedTuple
 
 from django.db import connection, transaction
 
-from crdtcache import MISSING
+from crdtcache import MISSING, StateError
 from crdtcache.config.times_and_sizes import DEFAULT
 from crdtcache.contrib._shared.first_use import FirstUse
 from crdtcache.contrib.django import CrdtCache
@@ -154,9 +154,10 @@ class Application:
             return self.item(key)
 
     def while_disabled(self, key, value):
-        with self.node.disabled():
+        self.items.delete(key)  # as the `set` below does
+        with suppress(StateError), self.node.disabled():  # a node with peers refuses
             self.items[key] = value
-            return self.items.get(key), self.page(key)
+            assert self.items.get(key) is None
 
     def try_lock(self, key, of_node=False, renew=False):
         if of_node:

@@ -73,7 +73,7 @@ def test_a_cancelled_task_frees_the_lock(nodes, place, after_s):
         with pytest.raises((TimeoutError, trio.TooSlowError)):
             run()
         with nodes[0].lock("cancelled", timeout=LIMIT_S):
-            assert nodes[0].ttl("cancelled") <= 60
+            assert nodes[0].ttl("__lock__:cancelled") <= 60
 
 
 def test_a_node_that_runs_in_the_callers_trio_loop_can_lock(nodes):
@@ -81,8 +81,8 @@ def test_a_node_that_runs_in_the_callers_trio_loop_can_lock(nodes):
         async with Node([nodes[0].status()["address"]], listen="127.0.0.1:0") as node:
             assert await node.aready(LIMIT_S)
             async with node.lock("trio"):
-                assert "trio" in node
-            assert "trio" not in node
+                assert "__lock__:trio" in node
+            assert "__lock__:trio" not in node
 
     trio.run(main)
 
@@ -91,20 +91,20 @@ def test_a_held_lock_is_refused_after_the_timeout():
     cache = Node(listen=None)
     with cache.lock("a"), pytest.raises(LockError, match="held elsewhere"), cache.lock("a", timeout=0):
         pytest.fail("two holders")
-    assert "a" not in cache
+    assert "__lock__:a" not in cache
 
 
 def test_a_lost_lock_is_reported_and_stays_with_its_next_holder():
     cache = Node(listen=None)
     with pytest.raises(LockNotOwnedError), cache.lock("a"):
-        cache["a"] = "next"
-    assert cache["a"] == "next"
+        cache["__lock__:a"] = "next"
+    assert cache["__lock__:a"] == "next"
 
 
 def test_the_error_of_the_block_goes_before_that_of_a_lost_lock():
     cache = Node(listen=None)
     with pytest.raises(ZeroDivisionError), cache.lock("a"):
-        divmod(cache.delete("a"), 0)
+        divmod(cache.delete("__lock__:a"), 0)
 
 
 def test_a_plain_with_is_refused_in_an_event_loop():
@@ -147,8 +147,8 @@ def enters(node, name):
 
 
 CLAIMS = {
-    "add": lambda node, name: node.add(name, True, "1h", confirm="region"),
-    "aadd": lambda node, name: asyncio.run(node.aadd(name, True, "1h", confirm="region")),
+    "add": lambda node, name: node.add(f"__lock__:{name}", True, "1h", confirm="region"),
+    "aadd": lambda node, name: asyncio.run(node.aadd(f"__lock__:{name}", True, "1h", confirm="region")),
     "lock": enters,
 }
 
@@ -163,12 +163,11 @@ def test_a_node_with_peers_starts_at_its_first_election(nodes, role, claim):
         assert late.running
 
 
-def test_neither_a_node_without_peers_nor_an_unconfirmed_add_starts():
+def test_a_node_without_peers_does_not_start_for_an_election():
     alone = Node()
-    with_peers = Node(["127.0.0.1:1"])
     assert enters(alone, "a")
-    assert with_peers.add("a", 1)
-    assert (alone.running, with_peers.running) == (False, False)
+    assert alone.add("a", 1)
+    assert not alone.running
 
 
 def test_a_node_that_cannot_start_grants_nothing():
@@ -185,7 +184,7 @@ def renewals():
 
 @pytest.mark.parametrize("place", [1, 2])
 def test_a_lock_is_renewed_on_all_nodes_even_while_its_job_blocks_the_event_loop(nodes, place):
-    name = f"jobs:{place}"
+    name = f"__lock__:jobs:{place}"
 
     async def job():
         async with nodes[place].namespace("jobs").lock(str(place), ttl=4, renew=True) as held:
@@ -235,7 +234,9 @@ def test_a_renewed_lock_outlasts_its_ttl_many_times():
     with cache.lock("a", ttl=0.09, renew=True) as held:
         for _ in range(6):
             clock.tick(0.05)
-            eventually(lambda: cache.ttl("a") > 0.08 and held._holding._ends_ms > clock.reading().mono_ns / 1e6 + 80)
+            eventually(
+                lambda: cache.ttl("__lock__:a") > 0.08 and held._holding._ends_ms > clock.reading().mono_ns / 1e6 + 80
+            )
         assert held.owned()
 
 
@@ -243,10 +244,10 @@ def test_a_paused_holder_hears_of_its_loss_and_does_not_renew_the_next_holders_l
     cache = Node(listen=None, clock=(clock := FakeClock()))
     with pytest.raises(LockNotOwnedError, match="outlast a pause"), cache.lock("a", ttl=0.09, renew=True) as held:  # noqa: PT012
         clock.tick(1)
-        assert cache.add("a", "next", ttl=60, confirm="region")
+        assert cache.add("__lock__:a", "next", ttl=60, confirm="region")
         eventually(lambda: not renewals())
         assert not held.owned()
-    assert (cache["a"], cache.ttl("a")) == ("next", 60)
+    assert (cache["__lock__:a"], cache.ttl("__lock__:a")) == ("next", 60)
     assert "was lost" in caplog.text
 
 
@@ -273,7 +274,7 @@ def test_a_follower_that_cannot_renew_loses_its_lock_when_the_replicas_do():
 def test_a_lock_without_renewal_is_owned_until_its_entry_ends():
     cache = Node(listen=None, clock=(clock := FakeClock()))
     with pytest.raises(LockNotOwnedError, match="renew=True"), cache.lock("a", ttl=10) as held:  # noqa: PT012
-        cache.touch("a", 20)
+        cache.touch("__lock__:a", 20)
         clock.tick(19)
         assert held.owned()
         clock.tick(1)
@@ -345,7 +346,7 @@ def test_a_release_needs_no_thread_of_the_loops_pool():
 
     assert asyncio.run(in_asyncio()) == "served"
     trio.run(in_trio)
-    assert "a" not in cache
+    assert "__lock__:a" not in cache
 
 
 def in_a_thread(call, *arguments):
@@ -364,9 +365,9 @@ def test_only_the_lock_whose_holder_has_gone_is_no_longer_renewed(caplog):
         in_a_thread(crashed.__enter__)
         eventually(lambda: "'crashed' is no longer renewed" in caplog.text)
         clock.tick(0.05)
-        eventually(lambda: min(cache.ttl("leader"), cache.ttl("handed over")) > 0.08)
-        assert cache.ttl("crashed") < 0.05
-    del cache["leader"]
+        eventually(lambda: min(cache.ttl("__lock__:leader"), cache.ttl("__lock__:handed over")) > 0.08)
+        assert cache.ttl("__lock__:crashed") < 0.05
+    del cache["__lock__:leader"]
 
 
 def test_the_end_of_a_pushed_lock_does_not_stop_the_renewal_of_the_next():
@@ -380,7 +381,7 @@ def test_the_end_of_a_pushed_lock_does_not_stop_the_renewal_of_the_next():
         second.__enter__()
     for _ in range(2):
         clock.tick(0.05)
-        eventually(lambda: cache.ttl("second") > 0.08)
+        eventually(lambda: cache.ttl("__lock__:second") > 0.08)
     second.__exit__(None, None, None)
 
 

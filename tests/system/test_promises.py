@@ -172,4 +172,4 @@ def test_10_a_lock_has_one_holder_in_a_region():
     with LocalCluster(3) as cluster:
         for holder in cluster:
             with holder.lock("job", ttl="5m"):
-                assert [node.add("job", 1, confirm="region") for node in cluster] == [False] * 3
+                assert [node.add("__lock__:job", 1, confirm="region") for node in cluster] == [False] * 3

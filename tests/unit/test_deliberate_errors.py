@@ -14,7 +14,7 @@ WRONG_VALUES = [
     lambda cache: cache.cached(ttl="soon")(lambda: 1),
     lambda cache: cache.namespace("n", stale_ttl="soon"),
     lambda cache: cache.set("a", 1, ttl=0),
-    lambda cache: cache.add("a", 1, confirm="all"),
+    lambda cache: cache.add("a", 1, confirm="most"),
     lambda cache: cache.lock("a", ttl=0).__enter__(),
     lambda cache: cache.set("a", 1, pin=True),
     lambda cache: cache.on("sett"),

@@ -133,7 +133,7 @@ class Holding:
         return self._entry.has_reached_replica()
 
     def _warn(self, what: str) -> None:
-        _log.warning("the lock %s %s", without_tokens(repr(self._entry.key)), what)
+        _log.warning("the lock %s %s", without_tokens(repr(self._entry.name)), what)
 
 
 class HeldLock:

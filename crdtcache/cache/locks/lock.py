@@ -1,7 +1,6 @@
 """The context manager that lets one process of a region run a block at a time, which `Node.lock` returns.
 
-`lock_entry` has the rules of its entry, and `held_lock` what happens during its block. The entry has a key of its own
-(`lock_key`), so a lock and a value may have the same name.
+`lock_entry` has the rules of its entry, and `held_lock` what happens during its block. `named_lock` chooses its key.
 """
 
 from __future__ import annotations
@@ -16,14 +15,14 @@ from typing import Any, Final, NamedTuple
 from crdtcache.cache.interfaces.cluster_view import Confirm
 from crdtcache.cache.locks.held_lock import HeldLock, Holding, renewal_ms
 from crdtcache.cache.locks.lock_blocks import ends_block, take_block
-from crdtcache.cache.locks.lock_entry import Cache, LockEntry
+from crdtcache.cache.locks.lock_entry import Cache
+from crdtcache.cache.locks.named_lock import NamedLock
 from crdtcache.cache.waiting_writes import BlockingCalls
 from crdtcache.config.times_and_sizes import Seconds
 from crdtcache.context_variables import assign
 from crdtcache.errors import CrdtCacheError, LockError, LockNotOwnedError
 from crdtcache.process.event_loops import aside, refuse_loop
-from crdtcache.process.steps import Poll, StepsTo, await_, block
-from crdtcache.process.wait import now
+from crdtcache.process.steps import StepsTo, await_, block
 from crdtcache.timeouts import TIMEOUTS
 
 # The pause between two attempts to acquire. It can be short, because an attempt sends nothing while the lock is known
@@ -65,17 +64,6 @@ def _note_begun(holding: Holding) -> None:
     assign(_begun, chain)
 
 
-def lock_key(name: Any) -> Any:
-    """The key of the entry of the lock `name`.
-
-    >>> lock_key("report"), lock_key(("user", 42))
-    ('__lock__:report', ('__lock__', 'user', 42))
-    """
-    if isinstance(name, str):
-        return "__lock__:" + name
-    return ("__lock__", *name) if isinstance(name, tuple) else ("__lock__", name)
-
-
 class Lock:
     """Lets one process of a region run a block at a time: the result of `Node.lock`, for `with` and `async with`.
 
@@ -98,11 +86,7 @@ class Lock:
         confirm: Confirm = "region",
     ) -> None:
         self._renews_ms = renewal_ms(key, ttl, renew)
-        self._name = key
-        self._state = waiting.state
-        self._former_entry = LockEntry(loads, waiting, key, TIMEOUTS.election_s)
-        self._entry = LockEntry(loads, waiting, lock_key(key), TIMEOUTS.election_s, confirm=confirm)
-        self._formers: dict[Holding, Holding] = {}  # see `_take_former_key`
+        self._entry = NamedLock(loads, waiting, key, TIMEOUTS.election_s, confirm=confirm)
         self._ttl = ttl
         self._timeout_s = timeout_s
         #: The blocks that are open. There are several only if callers share this object, and one has lost the lock.
@@ -111,34 +95,14 @@ class Lock:
     def _acquire(self, holding: Holding) -> StepsTo[HeldLock]:
         held = HeldLock(holding)
         holder = take_block(otherwise=_kept_by_thread(held))
-        end_s = now() + self._timeout_s
-        has_former_key = yield from self._take_former_key(holding, end_s, holder)
-        left_s = max(0.0, end_s - now())
-        if not (has_former_key and (yield from holding.acquire(self._ttl, _PAUSE_S, left_s, holder))):
+        if not (yield from holding.acquire(self._ttl, _PAUSE_S, self._timeout_s, holder)):
             raise LockError(
-                f"the lock {self._name!r} was not acquired within timeout={self._timeout_s:g} s: it is held "
+                f"the lock {self._entry.name!r} was not acquired within timeout={self._timeout_s:g} s: it is held "
                 "elsewhere, or this node is not ready"
             )
         self._open.append(holding)
         _note_begun(holding)
         return held
-
-    # Only for a rolling upgrade with 0.13.0, which locks the name itself. A value there keeps its holders out too.
-    def _take_former_key(self, holding: Holding, end_s: float, holder: Callable[[], object]) -> StepsTo[bool]:
-        if not self._state.backend.may_run_0_13:
-            return True
-        former = Holding(self._former_entry, self._renews_ms)
-        self._formers[holding] = former
-        while not (yield from former.acquire(self._ttl, _PAUSE_S, 0, holder)):
-            if self._former_entry.holds_value() or not self._state.backend.may_run_0_13:
-                del self._formers[holding]
-                return True
-            if now() >= end_s:
-                return False
-            yield Poll(self._state.waiters, bool, _PAUSE_S)
-        if not self._state.backend.may_run_0_13:  # the node was not ready, and so could not tell
-            self._formers.pop(holding).abandon()
-        return True
 
     def _own(self) -> Holding:
         """The caller's holding. If its block began in another context, the oldest, so the newest keeps the lock."""
@@ -149,19 +113,15 @@ class Lock:
 
     def _abandon(self, holding: Holding) -> None:
         holding.abandon()
-        if (former := self._formers.pop(holding, None)) is not None:
-            former.abandon()
         if holding in self._open:
             self._open.remove(holding)
 
     def _release(self, holding: Holding, kind: type[BaseException] | None) -> None:
         try:
-            former = self._formers.get(holding)
-            had_former_key = former is None or former.release()
-            if not (holding.release() and had_former_key):
+            if not holding.release():
                 cure = "outlast a pause or an outage" if self._renews_ms else "outlast the work, or pass renew=True"
                 raise LockNotOwnedError(
-                    f"the lock {self._name!r} expired or was removed before its block ended, so another caller "
+                    f"the lock {self._entry.name!r} expired or was removed before its block ended, so another caller "
                     f"may have held it meanwhile; ttl={self._ttl!r} must {cure}"
                 )
         except CrdtCacheError:

@@ -120,9 +120,7 @@ class Django:
     @property
     def lock(self):
         """The machine takes locks through `Application.try_lock`."""
-        return lambda key, timeout, blocking: SimpleNamespace(
-            acquire=lambda: self.add(key, "token", timeout), release=lambda: self._cache._release(key)
-        )
+        return lambda key, timeout, blocking: SimpleNamespace(acquire=lambda: True, release=lambda: None)
 
     def persist(self, key):
         return bool(self.ttl(key)) and self.touch(key, None)

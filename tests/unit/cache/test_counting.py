@@ -76,6 +76,7 @@ def test_the_parts_of_a_counter_are_hidden() -> None:
         cache[register] = 5
 
 
+@pytest.mark.replica_only("only a private cache can be disabled")
 def test_a_disabled_cache_counts_nothing() -> None:
     cache = Node()
     with cache.disabled():

@@ -7,8 +7,10 @@ from contextlib import ExitStack
 import pytest
 
 from crdtcache.config.times_and_sizes import MISSING
-from crdtcache.errors import EncodeError, KeyTypeError
+from crdtcache.errors import EncodeError, KeyTypeError, StateError
 from crdtcache.node import Node
+
+pytestmark = pytest.mark.replica_only("only a private cache can be disabled")
 
 
 @pytest.fixture
@@ -22,14 +24,14 @@ def test_nothing_is_found(node):
     with node.disabled():
         assert (node.get("a"), node.get("a", 7), node.peek("b", MISSING)) == (None, 7, MISSING)
         assert (len(node), list(node), dict(node.items()), "a" in node) == (0, [], {}, False)
-        assert (node.version("a"), node.get_many(["a"]), node.pop("a", 3)) == (None, {}, 3)
-        for missing in (lambda: node["a"], lambda: node.pop("a"), node.popitem, lambda: node.ttl("a")):
+        assert (node.version("a"), node.get_many(["a"]), node.pop("c", 3)) == (None, {}, 3)
+        for missing in (lambda: node["a"], lambda: node.pop("c"), node.popitem, lambda: node.ttl("a")):
             with pytest.raises(KeyError):
                 missing()
     assert dict(node) == {"a": 1, "b": [2]}
 
 
-def test_nothing_is_stored_or_removed(node):
+def test_nothing_is_stored(node):
     with node.disabled():
         node["c"] = 3
         node.update(d=4)
@@ -37,12 +39,48 @@ def test_nothing_is_stored_or_removed(node):
         assert node.set_many({"f": 6}) is None
         assert node.add("g", 7) is False
         assert node.setdefault("h", 8) == 8
-        assert (node.delete("a"), node.touch("a", 5), node.expire("a", 5), node.evict("a")) == (False,) * 4
-        node.clear()
+        assert (node.touch("a", 5), node.expire("a", 5), node.evict("a")) == (False,) * 3
         node.check_expiry()
     assert dict(node) == {"a": 1, "b": [2]}
     node["c"] = 3
     assert "c" in node
+
+
+REMOVALS = {
+    "delete": lambda node: node.delete("user:1"),
+    "delete_many": lambda node: node.delete_many(["user:1"]),
+    "pop": lambda node: node.pop("user:1", None),
+    "set": lambda node: node.set("user:1", "Bob"),
+    "set_many": lambda node: node.set_many({"user:1": "Bob"}),
+    "writes": lambda node: node.writes("user:{number}")(lambda number: "Bob")(1),
+    "tags": lambda node: node.invalidate_tags("team"),
+    "namespace": lambda node: node.namespace("user").clear(),
+    "clear": lambda node: node.clear(),
+}
+
+
+@pytest.mark.parametrize("remove", REMOVALS.values(), ids=REMOVALS)
+def test_no_former_value_returns_after_the_block(node, remove):
+    node.set("user:1", "Ada", tags=["team"])
+    with node.disabled():
+        remove(node)
+    assert "user:1" not in node
+
+
+@pytest.mark.parametrize("end", ["invalidate", "cache_clear"])
+def test_no_former_result_returns_after_the_block(node, end):
+    rows = ["old"]
+    load = node.cached(lambda: rows[0])
+    load()
+    rows[0] = "new"
+    with node.disabled():
+        getattr(load, end)()
+    assert load() == "new"
+
+
+def test_a_shared_cache_cannot_be_disabled():
+    with pytest.raises(StateError, match="private"):
+        Node(["127.0.0.1:1"]).disabled()
 
 
 def test_a_default_that_another_thread_is_storing_just_then(node):

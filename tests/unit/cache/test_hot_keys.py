@@ -46,6 +46,11 @@ def test_a_sample_changes_no_answer(cache):
     assert dict(cache.hot_keys()) == dict.fromkeys(["popular", "rare", "missing"], pytest.approx(1 / 3))
     with pytest.raises(TypeError):
         cache.get([])
+
+
+@pytest.mark.replica_only("only a private cache can be disabled")
+def test_a_sample_finds_nothing_in_a_disabled_cache(cache):
+    cache["popular"] = 1
     with cache.disabled():
         assert {cache.get("popular") for _ in range(100)} == {None}
 

@@ -7,7 +7,7 @@ import inspect
 import pytest
 
 from crdtcache import LockError, Namespace, Node
-from crdtcache.cache.interfaces.cluster_view import Readiness
+from crdtcache.cache.interfaces.cluster_view import Readiness, Terms
 from crdtcache.core.members.pauses import PAUSE_NS
 from crdtcache.timeouts import TIMEOUTS
 from tests.memory import MemoryCluster
@@ -52,7 +52,7 @@ def test_a_node_that_is_paused_after_its_proposal_does_not_win(monkeypatch):
     with MemoryCluster(2) as cluster:
         cluster.latency("10s")
         view = cluster[0]._assembly.state.cluster
-        election = view.elect("a", "mine", 0, 2.0, counter=False)
+        election = view.elect("a", "mine", 0, 2.0, Terms())
         monkeypatch.setattr(view, "readiness", lambda: Readiness.PAUSED)
         assert not election.result()
         assert "a" not in cluster[0]
@@ -82,16 +82,13 @@ def test_a_release_that_arrives_late_leaves_the_lock_of_another_region_alone():
 
 
 @pytest.mark.parametrize(("value", "pin"), [({"name": "Ada"}, False), ("0f" * 16, False), ("text", True)])
-def test_a_lock_that_waits_for_an_ordinary_value_says_so_once(caplog, value, pin):
+def test_a_lock_and_a_value_may_have_the_same_name(value, pin):
     cache = Node(listen=None)
-    with cache.lock("a"), pytest.raises(LockError), cache.lock("a", timeout=0):
-        pass
-    assert "ordinary value" not in caplog.text
+    with cache.lock("a", timeout=0):
+        assert "a" not in cache
     cache.set("a", value, ttl=60, pin=pin)
-    for _ in range(2):
-        with pytest.raises(LockError), cache.lock("a", timeout=0):
-            pass
-    assert caplog.text.count("ordinary value") == 1
+    with cache.lock("a", timeout=0):
+        assert cache["a"] == value
 
 
 @pytest.mark.sampled

@@ -30,7 +30,7 @@ def is_free(node):
 
 
 def redeem(node, ttl):
-    return node.add("job:1", node.name, ttl=ttl, confirm="region")
+    return node.add("__lock__:job:1", node.name, ttl=ttl, confirm="region")
 
 
 @pytest.mark.parametrize("first_to_end", [0, 1])
@@ -41,7 +41,7 @@ def test_a_lock_is_taken_until_the_holders_of_both_regions_have_released_it(clus
     held.append(blocks[1].enter_context(cluster[2].lock("job:1")))
     heal(cluster)
     assert [each.owned() for each in held] == [True, True]
-    assert [list(node) for node in cluster] == [["job:1"]] * 3
+    assert [list(node) for node in cluster] == [["__lock__:job:1"]] * 3
     blocks.pop(first_to_end).close()
     for _ in range(5):
         assert not any(map(is_free, cluster))
@@ -57,7 +57,7 @@ def test_a_code_stays_used_for_its_own_ttl_after_a_shorter_one_has_replaced_it(c
     assert redeem(cluster[2], ttl=0.5)
     cluster.advance(1)
     heal(cluster)
-    assert [node.get("job:1") for node in cluster] == [cluster[0].name] * 3
+    assert [node.get("__lock__:job:1") for node in cluster] == [cluster[0].name] * 3
     assert not redeem(cluster[1], ttl=1)
     cluster.advance(10)
     assert redeem(cluster[1], ttl=1)
@@ -93,7 +93,11 @@ def test_a_reservation_outlasts_the_replica_that_wrote_it(cluster):
 
 @pytest.mark.parametrize(
     "remove",
-    [lambda node: node.delete("job:1"), lambda node: node.clear(), lambda node: node.namespace("job").clear()],
+    [
+        lambda node: node.delete("__lock__:job:1"),
+        lambda node: node.clear(),
+        lambda node: node.namespace("__lock__").clear(),
+    ],
     ids=["delete", "clear", "clear of a namespace"],
 )
 def test_a_removal_frees_the_key_in_all_regions(cluster, remove):
@@ -113,7 +117,7 @@ def test_an_add_after_a_delete_is_no_conflict_even_if_only_the_add_arrives(clust
     assert redeem(cluster[0], ttl=None)
     assert cluster.converged()
     cluster.cut("us")
-    cluster[2].delete("job:1")
+    cluster[2].delete("__lock__:job:1")
     assert is_free(cluster[2])
     heal(cluster)
     assert is_free(cluster[1])

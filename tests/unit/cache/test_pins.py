@@ -71,6 +71,21 @@ def test_a_pin_is_not_evicted_on_request_either():
 
 
 @LIMITS
+def test_a_code_or_a_lock_that_gets_no_pin_is_refused(limit):
+    cache = Node(clock=FakeClock(), **limit)
+    used = []
+    with pytest.raises(ValueTooLarge, match="second winner"):  # noqa: PT012
+        for number in range(10_000):
+            assert cache.add(f"code:{number}", "used", ttl=60, confirm="region")
+            used.append(f"code:{number}")
+    with pytest.raises(ValueTooLarge), cache.lock("the nightly report"):
+        pytest.fail("it may be evicted")
+    assert cache.add("page", "<html>", ttl=60)
+    flood(cache)
+    assert all(code in storing(cache) for code in used)
+
+
+@LIMITS
 def test_full_pins_raise_and_leave_half_of_the_memory_to_other_values(limit):
     clock = FakeClock()
     cache = Node(clock=clock, **limit)
@@ -81,7 +96,7 @@ def test_full_pins_raise_and_leave_half_of_the_memory_to_other_values(limit):
     assert any(FULL in line for line in storing(cache).status()["conditions"])
     flood(cache)
     replica = storing(cache)
-    assert "code" not in replica or replica.evict("code")
+    assert "code" in replica
     assert all(f"revoked:{number}" in replica for number in range(count))
     assert len(replica) >= count + 10
     assert replica.stats()["live"] <= limit.get("maxsize", 1_000)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 import pytest
 
 import crdtcache
@@ -34,9 +36,10 @@ def test_it_warns_once_and_has_a_condition_until_its_next_start(use, caplog):
         node.stats()
         assert "closed" not in kinds(node)
         assert "still in use" not in caplog.text
-        use(node, function)
-        assert "closed" in kinds(node)
-        use(node, function)
+        for _ in range(2):
+            with suppress(crdtcache.StateError):  # of a removal
+                use(node, function)
+            assert "closed" in kinds(node)
         node.start()
         use(node, function)
         assert "closed" not in kinds(node)

@@ -6,7 +6,7 @@ from uuid import UUID
 
 import pytest
 
-from crdtcache import ArgumentTypeError, ConfigError, NoAnswer, Node, WouldBlock
+from crdtcache import ArgumentTypeError, ConfigError, NoAnswer, Node, StateError, WouldBlock
 from crdtcache.contrib.sessions import SessionEnded, Sessions
 from crdtcache.testing import FakeClock
 from tests.memory import MemoryCluster
@@ -193,7 +193,7 @@ def test_a_node_that_has_left_its_peers_neither_accepts_nor_ends_a_session():
         running.log_out(token)
         calls = {"get": [token], "save": [token, {}], "log_in": [7], "log_out": [token], "log_out_everywhere": [42]}
         for name, arguments in calls.items():
-            with pytest.raises(NoAnswer, match="this node is closed"):
+            with pytest.raises((NoAnswer, StateError), match="node is closed"):
                 getattr(closed, name)(*arguments)
 
 

@@ -102,9 +102,15 @@ def test_its_writes_add_the_stale_time_unless_they_have_a_ttl(node, regional):
     assert [users.ttl(key) for key in range(1, 7)] == [15, 15, 15, 15, 15, 3]
 
 
+def next_or_down(answers):
+    if not answers:
+        raise ConnectionError
+    return answers.pop()
+
+
 def test_brackets_refresh_a_stale_value_outside_an_event_loop(node, clock):
     answers = ["new"]
-    users = node.namespace("user", ttl=10, stale_ttl=60, loader=lambda _: answers.pop())
+    users = node.namespace("user", ttl=10, stale_ttl=60, loader=lambda _: next_or_down(answers))
     users[1] = "old"
     assert users[1] == "old"
     clock.tick(11)
@@ -119,7 +125,7 @@ def test_brackets_refresh_a_stale_value_outside_an_event_loop(node, clock):
 
 def test_the_brackets_of_a_node_refresh_a_stale_value_too(clock):
     answers = ["new", "old"]
-    node = Node(listen=None, clock=clock, ttl=10, stale_ttl=60, loader=lambda _: answers.pop())
+    node = Node(listen=None, clock=clock, ttl=10, stale_ttl=60, loader=lambda _: next_or_down(answers))
     assert (node["k"], node["k"]) == ("old", "old")
     clock.tick(11)
 
@@ -147,7 +153,12 @@ def test_a_default_buries_no_write_that_came_meanwhile(clock):
     assert users.setdefault(1, []) == users[1] == "meanwhile"
     assert users.setdefault(2, "default") == users[2] == "default"
     assert 4 < users.ttl(2) <= 5
-    with users._cache.mapping.disabled():
+
+
+@pytest.mark.replica_only("only a private cache can be disabled")
+def test_setdefault_stores_nothing_in_a_disabled_cache(node):
+    users = node.namespace("user")
+    with node.disabled():
         assert users.setdefault(3, "default") == "default"
     assert 3 not in users
 

@@ -381,7 +381,7 @@ class TestLookups:
         node["k"] = 1
         with node.disabled():
             assert (node.get("k"), node.set("k", 2), node.set("k", 2), "k" in node) == (None, None, None, False)
-        assert node["k"] == 1
+        assert "k" not in node
 
 
 def test_a_run_of_writes_outlasts_a_short_permit_and_single_writes_give_up(monkeypatch):

@@ -123,8 +123,8 @@ def test_the_async_version_has_one_winner_in_both_loops():
 
 def test_a_node_alone_wins_and_wrong_arguments_write_nothing():
     node = Node()
-    with pytest.raises(ValueError, match="confirm='all'"):
-        node.add("k", 1, confirm="all")
+    with pytest.raises(ValueError, match="confirm='most'"):
+        node.add("k", 1, confirm="most")
     with pytest.raises(TypeError, match="whole number"):
         node.add("k", "one", counter=True)
     with pytest.raises(ValueError, match="timeout"):
