@@ -77,6 +77,11 @@ class PartitionTtl:
         return limit_ms
 
     def _cuts(self) -> Cuts:
+        self.is_used = True
+        return self.known_cuts()
+
+    def known_cuts(self) -> Cuts:
+        """The present and the past partitions."""
         state = self._state
         if state.use_after_close.is_watching:
             return _AFTER_CLOSE
@@ -84,7 +89,6 @@ class PartitionTtl:
         is_trusted = 0 <= now_ms - self._known_ms < _TRUSTED_MS and not self._known.unreachable
         # Asking a replica changes it, so that is left out under the lock.
         if not is_trusted and (state.remote.exists or not state.interrupts()):
-            self.is_used = True
             self._known = state.cluster.cuts()
             self._known_ms = now_ms
         return self._known
@@ -103,7 +107,7 @@ class PartitionTtl:
         """Whether the value of `key` is too old to be served."""
         if not (limit_ms and any(self._cuts())):
             return False
-        entry = self._entry_of(key)
+        entry = self.entry_of(key)
         return entry is not None and self._is_too_old(limit_ms, self._converter.as_key(key), entry)
 
     def _is_too_old(self, limit_ms: int, key: Key, entry: Entry) -> bool:
@@ -125,7 +129,7 @@ class PartitionTtl:
         """
         if not (limit_ms and self._cuts().periods):
             return inf
-        entry = self._entry_of(key)
+        entry = self.entry_of(key)
         began = stamp if entry is None else min(stamp, entry[AS_OF])  # the entry may have been replaced just now
         if not self.was_cut(stamp_ms(began), stamp_ms(stamp)):
             return inf
@@ -139,10 +143,11 @@ class PartitionTtl:
             return True
         if not periods:
             return False
-        entry = self._entry_of(key)
+        entry = self.entry_of(key)
         return entry is None or self._state.wall_ms() - stamp_ms(entry[STAMP]) < _ARRIVAL_MS
 
-    def _entry_of(self, key: Any) -> Entry | None:
+    def entry_of(self, key: Any) -> Entry | None:
+        """The entry of `key`, which a lookup has just found. It may lack its value."""
         state = self._state
         own = self._converter.as_key(key)
         return state.table.entries.get(own) or state.shared(own, with_value=False) or self._reader.visible(key)

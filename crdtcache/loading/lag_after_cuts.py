@@ -1,0 +1,75 @@
+"""Ends the results that a database's replica has given while a network partition may have stalled it: `source_lag`.
+
+    0 s    the link between two regions fails, and so does that between the database and its replica
+    30 s   the link returns. With source_lag=5, the results that were loaded since 0 s end at 35 s
+    65 s   the replica has had as long as the cut to catch up, and the lag. The results since 30 s end
+
+The cache heals within seconds, but a standby of PostgreSQL may need almost as long as the cut has lasted. A result is
+served for as long as the cut lasts, because a new load would read the same old row.
+"""
+
+from __future__ import annotations
+
+from math import inf
+from typing import Any, Final
+
+from crdtcache.cache.partition_ttl import PartitionTtl
+from crdtcache.cache.state.node_state import NodeState
+from crdtcache.core.clock import stamp_ms
+from crdtcache.core.entry import AS_OF, STAMP
+from crdtcache.core.map.crossed_changes import is_change
+from crdtcache.core.partitions import UNJOINED
+
+#: The longest time after a heal for which a replica of the database counts as catching up.
+LONGEST_CATCH_UP_MS: Final = 300_000
+_LEAST_CUT_MS: Final = 5_000  # a cut is noticed only after about this time
+
+
+class LagAfterCuts:
+    """Tells until when the results of one node can be trusted. Each method takes the `source_lag` of their function."""
+
+    def __init__(self, state: NodeState, partition: PartitionTtl) -> None:
+        self._state = state
+        self._partition = partition
+        self._cut_since_ms = 0  # when `for_whole_ms` first found the present cut
+
+    def of_load_ms(self, began_ms: int, lag_ms: int) -> float:
+        """The latest expiry of a result whose load has begun at `began_ms`; usually infinite."""
+        ends = (_caught_up_ms(*period, lag_ms) for period in self._partition.known_cuts().periods)
+        return min((end_ms for end_ms in ends if began_ms < end_ms), default=inf)
+
+    def of_value_ms(self, key: Any, lag_ms: int) -> float:
+        """The time at which the cached value of `key` ends because of a cut that has healed; usually infinite."""
+        periods = self._partition.known_cuts().periods
+        entry = self._partition.entry_of(key) if periods else None
+        if entry is None or is_change(entry[AS_OF], entry[STAMP]):
+            return inf
+        stored_ms = stamp_ms(entry[STAMP])
+        ends = [
+            end_ms + lag_ms if stored_ms <= end_ms else _caught_up_ms(start_ms, end_ms, lag_ms)
+            for start_ms, end_ms in periods
+            if start_ms <= stored_ms < _caught_up_ms(start_ms, end_ms, lag_ms)
+        ]
+        return min(ends, default=inf)
+
+    def has_ended(self, key: Any, lag_ms: int) -> bool:
+        """Whether the cached value of `key` is a miss."""
+        return self.of_value_ms(key, lag_ms) <= self._state.wall_ms()
+
+    def for_whole_ms(self, lag_ms: int) -> float:
+        """The latest expiry of a result without a `source_lag` that is made of one with it now; usually infinite.
+
+        No hit of such a result asks for the heal. So it lasts only for as long as the cut has lasted so far.
+        """
+        unreachable, periods = self._partition.known_cuts()
+        if unreachable in ((), (UNJOINED,)):
+            self._cut_since_ms = 0
+            return inf
+        now_ms = self._state.wall_ms()
+        if self._cut_since_ms <= (periods[-1][1] if periods else 0):
+            self._cut_since_ms = now_ms
+        return _caught_up_ms(self._cut_since_ms - _LEAST_CUT_MS, now_ms, lag_ms)
+
+
+def _caught_up_ms(start_ms: int, end_ms: int, lag_ms: int) -> int:
+    return end_ms + min(end_ms - start_ms, LONGEST_CATCH_UP_MS) + lag_ms
