@@ -57,7 +57,7 @@ def of_namespace(node, key, options):
 
 
 def of_function(node, key, options):
-    cached = node.cached(key=key, **options)(lambda function: function())
+    cached = node.cached(key=key, ignore=["function"], **options)(lambda function: function())
     return Client(cached, partial(cached.invalidate, None))
 
 

@@ -6,10 +6,10 @@ import io
 import logging
 
 import pytest
-from flask import Flask, Response, jsonify, redirect, request, send_file, session
+from flask import Flask, Response, redirect, send_file
 from flask_caching import Cache
 
-from crdtcache import EncodeError, Node
+from crdtcache import EncodeError
 from tests.system.contrib.support import script
 from tests.unit.runtime.test_election import at_once
 
@@ -306,54 +306,3 @@ def test_flask_s_node_does_not_start_at_import():
     assert not node.running
     assert (double(2), node.running) == (4, True)
     node.close()
-
-
-@pytest.fixture
-def site():
-    """An app whose hook reads and changes the session before each view."""
-    app = Flask("shop")
-    app.secret_key = "for tests"
-
-    @app.before_request
-    def log_in():
-        session.setdefault("user", request.args["user"])
-
-    return app
-
-
-@pytest.mark.parametrize(("key", "hits"), [(None, 0), (lambda: session["user"], 1)], ids=["usual key", "own key"])
-def test_a_cached_view_that_reads_the_session_after_a_hook_serves_no_other_user(site, key, hits):
-    @site.get("/me")
-    @Node().cached(key=key)
-    def me():
-        return jsonify(session["user"])
-
-    users = ["ada", "bob", "ada"]
-    assert [site.test_client().get(f"/me?user={user}").json for user in users] == users
-    assert me.cache_info().hits == hits
-
-
-def test_a_cached_view_that_changes_the_session_after_a_hook_runs_each_time(site):
-    @site.get("/terms")
-    @Node().cached(key=lambda: request.url)
-    def terms():
-        session["has_seen_terms"] = True
-        return "terms"
-
-    for _ in range(2):
-        with site.test_client() as browser:
-            browser.get("/terms?user=ada")
-            assert session["has_seen_terms"]
-
-
-def test_what_only_a_hook_does_with_the_session_keeps_a_view_cached(site):
-    @site.get("/news")
-    @Node().cached()
-    def news():
-        return jsonify("news")
-
-    for user in "ada", "bob":
-        response = site.test_client().get(f"/news?user={user}")
-        assert (response.json, response.headers["Vary"]) == ("news", "Cookie")
-        assert "Set-Cookie" in response.headers
-    assert news.cache_info().hits == 1

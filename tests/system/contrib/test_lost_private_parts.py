@@ -114,7 +114,7 @@ from dishka.integrations.flask import inject, setup_dishka
 
 @app.get("/")
 @inject
-@cache.cached(key="form")
+@cache.cached(key="form", ignore=["number"])
 def page(number: dishka.FromDishka[int]):
     return str(flask.session.setdefault("token", next(numbers)))
 

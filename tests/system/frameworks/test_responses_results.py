@@ -163,7 +163,7 @@ def test_a_result_that_expires_in_the_stale_time_of_a_page_changes_neither_its_t
     clock = FakeClock()
     shop = Shop(Node(clock=clock), {"tea": 1}, ttl="30m")
     divisors = [1]
-    web = site_with(lambda: [shop.read()[0] // divisors[-1]], shop.cache, stale_ttl="1h")
+    web = site_with(lambda: [shop.read()[0] // divisors[-1]], shop.cache, stale_ttl="1h", stale_on=ZeroDivisionError)
     assert statuses(web) == [MISS, HIT]
     clock.tick(61)
     assert statuses(web) == [MISS, HIT]

@@ -160,6 +160,7 @@ def wrapped():
 class WithAStaleResult(Shop, unittest.TestCase):
     def stale(self, refresh, **options):
         clock, runs = FakeClock(), [refresh, lambda: "old"]
+        options["stale_on"] = Exception
         load = Node(clock=clock).cached(key="k", ttl=1, stale_ttl=60, **options)(lambda: runs.pop()())  # noqa: PLW0108
         load()
         clock.tick(2)

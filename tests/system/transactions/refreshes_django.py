@@ -24,7 +24,7 @@ from tests.waiting import eventually
 HAS_TENANTS = sys.argv[3] == "tenants"
 TENANTS = ["acme", "zenith"] if HAS_TENANTS else ["public"] * 2
 LANGUAGES = {"de": ["Montag", "Europe/Berlin"], "fr": ["lundi", "America/Montreal"]}
-OPTIONS = {"ttl": 1, "stale_ttl": 60, "refresh_ahead": 0.5, "background": True}
+OPTIONS = {"ttl": 1, "stale_ttl": 60, "refresh_ahead": 0.5, "background": None if HAS_TENANTS else True}
 
 clock, places, opened = FakeClock(), [], []
 cache = Node(clock=clock)

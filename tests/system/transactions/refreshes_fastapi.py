@@ -19,7 +19,7 @@ from tests.waiting import aeventually
 engine = create_async_engine(f"postgresql+asyncpg://postgres@/postgres?host={sys.argv[1]}")
 clock, app, report, current = FakeClock(), FastAPI(), Counter(), contextvars.ContextVar("session")
 cache = Node(clock=clock)
-OPTIONS = {"ttl": 1, "stale_ttl": 60, "refresh_ahead": 0.5, "background": True}
+OPTIONS = {"ttl": 1, "stale_ttl": 60, "refresh_ahead": 0.5}
 
 
 async def query(session, item, way):
@@ -42,7 +42,7 @@ async def price_by_variable(item):
     return await query(current.get(), item, "variable")
 
 
-@cache.cached(**OPTIONS)
+@cache.cached(background=True, **OPTIONS)
 async def price_by_engine(item):
     async with AsyncSession(engine) as session:
         return await query(session, item, "engine")

@@ -307,7 +307,7 @@ cache = Node()
 engine = sa.create_engine("sqlite://", poolclass=sa.pool.StaticPool, connect_args={"check_same_thread": False})
 shop.Base.metadata.create_all(engine)
 
-@cache.cached(key="account")
+@cache.cached(key="account", ignore=["session"])
 def load(session):
     return session.get(shop.Account, 1)
 

@@ -282,7 +282,7 @@ def test_the_block_of_a_task_is_no_part_of_the_block_that_started_it(cache, oute
 @pytest.mark.parametrize("has_middleware", [False, True])
 def test_a_plain_dependency_of_fastapi_covers_its_endpoint(cache, is_async, has_middleware):
     fastapi = needed("fastapi")
-    app, load, save = fastapi.FastAPI(), cache.cached(key="read")(int), cache.writes("row")(lambda to: to)
+    app, load, save = fastapi.FastAPI(), cache.cached(key="read")(lambda: 0), cache.writes("row")(lambda to: to)
 
     def transaction():
         with cache.deferred():

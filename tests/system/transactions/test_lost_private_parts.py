@@ -27,7 +27,7 @@ run(shop.RESET)
 """
 
 LOCK_AND_FILTER = """
-@cache.cached(key="user")
+@cache.cached(key="user", ignore=["session"])
 def load(session):
     return session.get(shop.Account, 1, options=[orm.selectinload(shop.Account.orders.and_(shop.Order.id == 1))])
 

@@ -212,7 +212,7 @@ def test_a_stale_result_hides_no_failed_flush_of_the_caller(sessions, is_own):
             used.flush()
 
     clock, runs = FakeClock(), [refresh, lambda: "old"]
-    load = Node(clock=clock).cached(key="k", ttl=1, stale_ttl=60)(lambda: runs.pop()())  # noqa: PLW0108
+    load = Node(clock=clock).cached(key="k", ttl=1, stale_ttl=60, stale_on=Exception)(lambda: runs.pop()())  # noqa: PLW0108
     load()
     clock.tick(2)
     with nullcontext() if is_own else pytest.raises(sa.exc.IntegrityError), sessions.begin() as session:

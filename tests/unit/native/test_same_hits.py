@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import inspect
 import sys
 from contextlib import suppress
 from random import Random
@@ -52,7 +53,8 @@ def outcome(call, args, kwargs):
 @pytest.mark.parametrize("options", OPTIONS, ids=repr)
 def test_a_call_finds_what_lies_under_its_key(options, function):
     rng, node = Random(1), Node()
-    cached = node.cached(**options)(function)
+    ignored = {"ignore": list(inspect.signature(function).parameters)} if "key" in options else {}
+    cached = node.cached(**options, **ignored)(function)
     for number in range(150):
         args = rng.choices(ARGUMENTS, k=rng.choice([0, 1, 1, 1, 2, 2, 3, 3, 4]))
         kwargs = {name: rng.choice(ARGUMENTS) for name in "abcd"[len(args) - (number % 9 == 0) :] if rng.random() < 0.3}

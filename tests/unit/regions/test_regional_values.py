@@ -243,7 +243,7 @@ def test_a_result_that_uses_a_regional_one_is_stored_only_if_it_is_regional(cach
 
 def test_keep_stale_serves_the_regional_value_if_the_source_fails(cache):
     answers = ["old"]
-    profile = cache.cached(key="user:1", regional=True)(lambda: answers.pop(0))
+    profile = cache.cached(key="user:1", regional=True, stale_on=IndexError)(lambda: answers.pop(0))
     profile()
     profile.invalidate(keep_stale=True)
     assert (profile.peek(), profile()) == (MISSING, "old")
@@ -252,7 +252,7 @@ def test_keep_stale_serves_the_regional_value_if_the_source_fails(cache):
 def test_keep_stale_outlasts_the_eviction_of_the_guard(tmp_path):
     with Node(listen=None, control=False, path=tmp_path) as node:
         answers = ["old"]
-        profile = node.cached(key="user:1", regional=True)(lambda: answers.pop(0))
+        profile = node.cached(key="user:1", regional=True, stale_on=IndexError)(lambda: answers.pop(0))
         profile()
         profile.invalidate(keep_stale=True)
         assert node.evict("user:1")
