@@ -18,7 +18,6 @@ from crdtcache.cache.tags import tag_keys
 from crdtcache.cache.waiting_reads import WaitPolicy
 from crdtcache.config.times_and_sizes import Seconds
 from crdtcache.contrib._shared.internals import Internals
-from crdtcache.process import noted_misses
 from crdtcache.process.steps import StepsTo
 
 T = TypeVar("T")
@@ -41,7 +40,6 @@ class FinalSessions(NamedTuple):
 
     def begin(self, key: str, data: object, ttl: Seconds | None, more_tags: Sequence[str] = ()) -> StepsTo[None]:
         """Store a new session."""
-        noted_misses.take(self.node, key)  # so that it is no fill, which may be dropped or held back
         for _ in range(ATTEMPTS):
             if (yield from self.store(key, data, ttl, [key, *more_tags], if_present=False)):
                 return
@@ -49,6 +47,7 @@ class FinalSessions(NamedTuple):
 
     def store(self, key: str, data: object, ttl: Seconds | None, tags: list[str], *, if_present: bool) -> StepsTo[bool]:
         """One attempt to store a session. False if it has ended, or if the replica has stopped answering."""
+        refuse_closed_node(self.internals)
         waiting = self.internals.waiting
         reach = self.internals.lookups.reach
         yield from reach((), self.wait_policy)
@@ -83,6 +82,7 @@ class FinalSessions(NamedTuple):
 
     def remove(self, removal: Callable[[], T], keys: Sequence[str]) -> StepsTo[T]:
         """Call `removal`, which changes `keys`, even if the task is cancelled. In an outage, its writes stay queued."""
+        refuse_closed_node(self.internals)
         waiting = self.internals.waiting
 
         def catch_up_and_remove() -> T:
