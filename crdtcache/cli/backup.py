@@ -7,6 +7,7 @@ import os
 import shutil
 import sys
 import time
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
 from math import inf
@@ -23,6 +24,7 @@ from crdtcache.storage.backup.files import BadCopy, Progress
 from crdtcache.storage.backup.folders import Copies, back_up, clusters_in, restore
 from crdtcache.storage.backup.one_cluster import Copied
 from crdtcache.storage.backup.owner import named_owner, owner_name
+from crdtcache.storage.backup.restored import RESULTS, SESSIONS
 from crdtcache.storage.change_log.change_log_file import ENTRIES
 from crdtcache.telemetry.usage.host_table import size_text
 
@@ -75,13 +77,20 @@ def run_restore(options: argparse.Namespace) -> int:
         _refuse(problems, options)
 
     with _progress_bar() as progress:
-        copies = restore(backup, folder, owner, accept, progress)
+        copies = restore(backup, folder, owner, accept, progress, is_whole=options.whole)
     lines = [_line(cluster, copied) for cluster, copied in copies.items()]
     lines.append(f"restored to {folder}, {'in part' if problems else 'and verified'}")
     if POSIX:
         user = owner_name(folder / min(copies) / ENTRIES)
         lines.append(f"only the user {user} can read it; for a service of another user, root restores with --owner")
-    lines.append("deletes and log-outs after the backup are undone, unless a node that knows them still runs")
+    if options.whole:
+        lines.append("deletes and log-outs after the backup are undone, unless a node that knows them still runs")
+    else:
+        left_out = sum((copied.left_out for copied in copies.values()), Counter[str]())
+        lines.append(
+            f"left out, because they may have ended since: {left_out[SESSIONS]:,} sessions and {left_out[RESULTS]:,} "
+            "results of cached functions; --whole restores them too"
+        )
     write_lines(sys.stdout, lines)
     write_lines(sys.stderr, problems)
     return 0

@@ -43,6 +43,7 @@ class Accounted(NamedTuple):
     untrusted: tuple[tuple[int, int], ...] = ()  # the untrusted periods (B2) of `partition_ttl`
     origin: int = 0  # the process that saved it, which has ended (M4) once another one has its folder
     ready_offset_ms: int = 0  # when the replica was last ready, counted from `stamp`; rule "restored" (R3)
+    is_restored: bool = False  # it comes from a backup, and no replica has been ready on it; rule "outlived" (S6)
 
     def copied_by(self, origin: int) -> Accounted:
         """This context for the process `origin`, which starts from a copy while the saving process lives on.

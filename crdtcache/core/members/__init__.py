@@ -10,6 +10,7 @@ handlers            which members take a share of the events
 old_nodes           whether a process of 0.13.0 may run in the cluster
 clock_correction    corrects a wrong clock by those of the peers
 readiness           when a new replica may take traffic
+outlived            gives up an old folder if the hosts that outlived it have lost theirs
 pauses              catches up after the process was frozen
 out_of_sync         tells the region not to wait for this replica's acks
 untrusted_periods   when invalidations were missed, for `partition_ttl`

@@ -89,21 +89,25 @@ class BackupKeys:
                 self._flush(bucket)
         return True
 
+    def entries(self, context: bytes) -> Iterator[dict[Key, Entry]]:
+        """For each bucket, the entries that no delete or clear has removed, without their values."""
+        clear_version = decode_accounted(context).clear_version if context else (0, 0)
+        for bucket in range(_BUCKETS):
+            yield {
+                key: entry
+                for key, entry in self._latest(bucket).items()
+                if not (entry is None or cleared(entry, clear_version) or self._is_cleared(key, entry))
+            }
+
     def places(
         self, context: bytes, has: Callable[[Key, Entry], bool], progress: Progress
     ) -> Iterator[tuple[Key, Entry, Place]]:
         """Each key that a lookup would find, with the place of its value. Tags and other internal keys are left out."""
-        clear_version = decode_accounted(context).clear_version if context else (0, 0)
         now_ms = 1_000 * time.time()
-        for bucket in range(_BUCKETS):
+        for bucket, entries in enumerate(self.entries(context)):
             found: dict[Key, Entry] = {}
-            for key, entry in self._latest(bucket).items():
-                if (
-                    entry is None
-                    or 0 < entry[EXPIRES] <= now_ms
-                    or cleared(entry, clear_version)
-                    or self._is_cleared(key, entry)
-                ):
+            for key, entry in entries.items():
+                if 0 < entry[EXPIRES] <= now_ms:
                     continue
                 if entry[STATE] == COUNT:
                     found.setdefault(named(key), entry)

@@ -37,7 +37,9 @@ class BadCopy(OSError):
     """Raised if a backup or a restore cannot be made or proved. It has left no copy behind."""
 
 
-class _AnyDatabase(ChangeLogFile):
+class AnyDatabase(ChangeLogFile):
+    """The change log of a copy."""
+
     def claim(self, cluster: str) -> None:
         """Accept the file of any cluster, and keep its id."""
 
@@ -154,7 +156,7 @@ def _verify(source: Path, target: Path, read: Callable[[bytes], bool], progress:
         return read(row)
 
     try:
-        with _AnyDatabase(target, "", nullcontext()) as database:
+        with AnyDatabase(target, "", nullcontext()) as database:
             context, whole = database.load(take)
         if size and whole:
             return context

@@ -20,7 +20,7 @@ from crdtcache.process.platforms import POSIX, is_root
 from crdtcache.storage.backup.files import SCRATCH, BadCopy, Progress, last_saved
 from crdtcache.storage.backup.one_cluster import Copied, FolderUser, copy_cluster
 from crdtcache.storage.backup.owner import Owner, heir, owner_of, record_owner
-from crdtcache.storage.change_log.change_log_file import ENTRIES, OUTDATED
+from crdtcache.storage.change_log.change_log_file import ASIDE, ENTRIES, OUTDATED
 
 _LIST: Final = "SHA256SUMS"
 _UNFINISHED: Final = ".unfinished"
@@ -50,9 +50,17 @@ def back_up(
 
 
 def restore(
-    backup: Path, folder: Path, owner: Owner | None, accept: Callable[[Copies], None], progress: Progress
+    backup: Path,
+    folder: Path,
+    owner: Owner | None,
+    accept: Callable[[Copies], None],
+    progress: Progress,
+    *,
+    is_whole: bool,
 ) -> Copies:
     """Copy all clusters of `backup` into the empty or missing `folder`. It raises the same as `back_up`.
+
+    Unless the copy `is_whole`, it lacks the sessions and the results of functions.
 
     A plain copy of a node's folder has no list of files, and is checked only by the checksums inside them.
     """
@@ -68,7 +76,9 @@ def restore(
     if owner is None and is_root():
         owner = heir(backup, folder)
     with _filling(folder, backup, owner, "stop the processes that use it, and move its files aside") as target:
-        copied = {each: copy_cluster(backup / each, target / each, None, progress) for each in clusters}
+        copied = {
+            each: copy_cluster(backup / each, target / each, None, progress, is_whole=is_whole) for each in clusters
+        }
         accept(copied)
     return copied
 
@@ -81,7 +91,9 @@ def clusters_in(folder: Path) -> list[Path]:
 
     found = []
     for parent, subfolders, files in os.walk(folder, onerror=fail, followlinks=True):
-        subfolders[:] = sorted(name for name in subfolders if name not in _IGNORED and not name.startswith(SCRATCH))
+        subfolders[:] = sorted(
+            name for name in subfolders if name not in _IGNORED and not name.startswith((SCRATCH, ASIDE))
+        )
         if ENTRIES in files or OUTDATED in files:
             found.append(Path(parent).relative_to(folder))
     if not found:

@@ -17,6 +17,7 @@ from crdtcache.core.entry import VALUE, Entry, Key
 from crdtcache.core.wire.regional import key_region
 from crdtcache.storage.backup.contents import BackupKeys, Place
 from crdtcache.storage.backup.files import BadCopy, HeldSegments, Progress, copy_entries, copy_evicted, last_saved
+from crdtcache.storage.backup.restored import finish_restore
 from crdtcache.storage.value_log.log import VALUES, ValueLog
 from crdtcache.storage.value_log.old_values import OldValues, has_values
 
@@ -43,10 +44,13 @@ class Copied(NamedTuple):
     places: Counter[Place]
     damaged: int
     context: bytes  # for `decode_accounted`; empty if nothing was saved
+    left_out: Counter[str]  # by a restore
 
 
-def copy_cluster(folder: Path, target: Path, source: FolderUser | None, progress: Progress) -> Copied:
-    """Copy the files of `folder` into `target`. Raises OSError."""
+def copy_cluster(
+    folder: Path, target: Path, source: FolderUser | None, progress: Progress, *, is_whole: bool = True
+) -> Copied:
+    """Copy the files of `folder` into `target`. Without a `source`, that is a restore. Raises OSError."""
     target.mkdir(mode=0o700, parents=True, exist_ok=True)
     try:
         with ExitStack() as files:
@@ -66,13 +70,15 @@ def copy_cluster(folder: Path, target: Path, source: FolderUser | None, progress
                 places = _complete(contents, context, values, old, source, progress)
                 if not places[Place.CHANGED]:
                     break
+            left_out = finish_restore(target, contents, context, is_whole=is_whole) if source is None else Counter()
     except sqlite3.Error as error:
         raise BadCopy(f"the copy cannot be written to {target}: {error}") from None
     if contents.has_value_log:
         (target / VALUES).mkdir(mode=0o700, exist_ok=True)
         if not (folder / VALUES).exists():
             damaged += places[Place.UNKNOWN]
-    return Copied(sum(file.stat().st_size for file in target.rglob("*") if file.is_file()), places, damaged, context)
+    size = sum(file.stat().st_size for file in target.rglob("*") if file.is_file())
+    return Copied(size, places, damaged, context, left_out)
 
 
 def _complete(

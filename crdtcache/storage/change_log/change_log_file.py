@@ -31,7 +31,7 @@ from crdtcache.timeouts import TIMEOUTS
 
 ENTRIES = "cache.db"
 OUTDATED = "outdated.db"  # the name of a file that has missed writes (`saving.outdated_folder`)
-_ASIDE = "aside.db"
+ASIDE = "aside."  # how the name of a subfolder with files that were set aside begins (`saving.aside`)
 _HASH_BYTES = 8
 _ROW_BYTES = 512  # the approximate overhead of a row in the file
 _SLACK_BYTES = 4_000_000  # this many outdated bytes are tolerated even in a small log
@@ -49,7 +49,7 @@ _SETUP = (
 
 
 class Unreadable(Exception):
-    """Raised if the file is damaged, or has a later format. It is unchanged, and the caller sets it aside."""
+    """Raised if the file may lack changes, or has a later format. It is unchanged, and the caller sets it aside."""
 
 
 class Removed(Exception):
@@ -129,6 +129,11 @@ class ChangeLogFile(SqliteFile):
                 self._count(number, data)
                 whole = take(number, data) and whole
         return SavedContext(context, whole and self._sum == expected)
+
+    def last_row(self) -> int:
+        """The number of the latest row of changes; 0 if there is none."""
+        [[number]] = self._run("SELECT max(id) FROM log")
+        return int(number or 0)
 
     def row(self, number: int) -> bytes | None:
         """The data of a row; None if it is damaged."""
@@ -216,15 +221,6 @@ class ChangeLogFile(SqliteFile):
 def _check(version: int) -> None:
     if version not in (0, FORMAT):
         raise Unreadable(f"it has format {version}, and this version of crdtcache reads format {FORMAT}")
-
-
-def set_aside(folder: Path) -> Path:
-    """Rename the file, so that a new one can take its place. Returns the new name. An earlier one is replaced."""
-    for suffix in ("-wal", ""):  # the journal first, because SQLite would apply it to the new file
-        (folder / f"{_ASIDE}{suffix}").unlink(missing_ok=True)
-        if (folder / f"{ENTRIES}{suffix}").exists():
-            (folder / f"{ENTRIES}{suffix}").rename(folder / f"{_ASIDE}{suffix}")
-    return folder / _ASIDE
 
 
 class _Columns:

@@ -243,10 +243,12 @@ def encode_accounted(accounted: Accounted) -> bytes:
     """Encode the replica's context, with its clear version and prune point, for row 0 of the file."""
     stamps = accounted.stamp, accounted.clear_version, accounted.prune_point
     items = [*stamps, accounted.frontiers, accounted.dots, accounted.isolated]
-    if accounted.since or accounted.hosts or accounted.untrusted or accounted.origin:
+    if accounted.since or accounted.hosts or accounted.untrusted or accounted.origin or accounted.is_restored:
         items += [accounted.since, accounted.hosts]
-    if accounted.untrusted or accounted.origin:
+    if accounted.untrusted or accounted.origin or accounted.is_restored:
         items += [accounted.untrusted, accounted.origin, accounted.ready_offset_ms]
+    if accounted.is_restored:
+        items.append(True)
     data: bytes = msgpack.packb(items)
     return data
 
@@ -266,6 +268,7 @@ def decode_accounted(data: bytes) -> Accounted:
         untrusted=tuple((int(start), int(end)) for start, end in more[3]) if len(more) > 3 else (),
         origin=int(more[4]) if len(more) > 4 else 0,
         ready_offset_ms=int(more[5]) if len(more) > 5 else 0,
+        is_restored=more[6:7] == [True],
     )
 
 

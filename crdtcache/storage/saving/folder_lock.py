@@ -1,6 +1,9 @@
 """The lock that lets only one process use a folder, and tells the others which process that is.
 
 The holder describes itself in the lock file.
+
+The file also says how far the change log has got. A log whose journal has lost its end is consistent in itself, so only
+this note shows the loss. It is written after each commit and never synced, so it is never ahead of a whole log.
 """
 
 from __future__ import annotations
@@ -34,6 +37,17 @@ class Holder(NamedTuple):
         return f"pid {self.pid}" if self.pid else "another process"
 
 
+class SavePoint(NamedTuple):
+    """How far a change log has got. A clear of all keys adds no row, so its stamp counts too."""
+
+    last_row: int = 0
+    cleared_at: int = 0
+
+    def is_behind(self, other: SavePoint) -> bool:
+        """Whether a log at this point has entries, and lacks changes that it had at the `other` one."""
+        return self.last_row > 0 and (self.last_row < other.last_row or self.cleared_at < other.cleared_at)
+
+
 class FolderLock:
     """The lock of `folder`, for `replica`."""
 
@@ -41,6 +55,9 @@ class FolderLock:
         self._path = folder / LOCK
         self._replica = replica
         self._file = -1
+        self._description: dict[str, object] = {}
+        #: The last save in the folder, by this process or an earlier one. It is known while the lock is held.
+        self.saved = SavePoint()
 
     @contextmanager
     def held(self, fork_lock: AbstractContextManager[object]) -> Iterator[None]:
@@ -53,24 +70,37 @@ class FolderLock:
             lock_for_file(self._file)
             replica = self._replica
             own = Holder(os.getpid(), socket.gethostname(), replica.name, replica.profile.cluster, replica.origin)
-            self._write(json.dumps(own._asdict()))
+            self.saved = self._noted_save()
+            self._description = own._asdict()
+            self._write()
             try:
                 yield
             finally:
-                self._write("")
+                self._description = {}
+                self._write()
         finally:
             with fork_lock:
                 self.close()
 
-    def _write(self, text: str) -> None:
+    def note_save(self, saved: SavePoint) -> None:
+        """Record how far the change log has got."""
+        if saved != self.saved:
+            self.saved = saved
+            self._write()
+
+    def _noted_save(self) -> SavePoint:
+        with suppress(OSError, ValueError, KeyError, TypeError):
+            return SavePoint(*map(int, json.loads(self._path.read_bytes())["saved"]))
+        return SavePoint()
+
+    def _write(self) -> None:
         """Replace the text of the file. Its time stays, because backups read that as the time of the last save."""
         if self._file < 0:
             return
         with suppress(OSError):  # on a full disk the holder has no name, but the lock works
             before = os.fstat(self._file)
-            os.ftruncate(self._file, 0)
             os.lseek(self._file, 0, os.SEEK_SET)
-            os.write(self._file, text.encode())
+            os.write(self._file, json.dumps({**self._description, "saved": self.saved}).encode().ljust(before.st_size))
             os.utime(self._path, ns=(before.st_atime_ns, before.st_mtime_ns))
 
     def close(self) -> None:

@@ -30,6 +30,7 @@ from crdtcache.core.replica import Replica
 from crdtcache.process.clocks import TimeSource
 from crdtcache.storage.change_log.change_log_file import ChangeLogFile, Staged, Unreadable, staging_for
 from crdtcache.storage.change_log.disk_format import Row, batches, decode_accounted, decode_row, ghost_of
+from crdtcache.storage.saving.folder_lock import SavePoint
 from crdtcache.storage.value_log.bulk_reader import BulkReader
 from crdtcache.storage.value_log.log import ValueLog
 
@@ -147,18 +148,23 @@ class Replay:
         self._clear_version = (0, 0)
         self._stamp = 0
 
-    def run(self, *, is_early: bool = False) -> bool:
+    def run(self, last_save: SavePoint, *, is_early: bool = False) -> bool:
         """Load the entries. Returns whether new changes may be appended to the file.
 
         That requires the replica to have adopted the file's context; otherwise the file must be rewritten. Raises
-        `Unreadable` if a part of the file is damaged, after the other parts were loaded.
+        `Unreadable` if the file is damaged, or is behind `last_save`. It then loads nothing, because the lost part may
+        have removed any entry.
 
         `is_early`: the process that has saved the file still runs (`early_load`).
         """
         persistence = self._replica.persistence
         survey = _Survey(self._replica, self._values)
         context, self._whole = self._database.load(partial(self._survey_row, survey), latest_first=True)
+        if not self._whole:
+            raise Unreadable("a part of it is damaged")
         saved = decode_accounted(context) if context else None
+        if SavePoint(self._database.next_row - 1, saved.clear_version[0] if saved else 0).is_behind(last_save):
+            raise Unreadable("it has lost its latest changes")
         if saved is not None and is_early:
             saved = saved.copied_by(self._replica.origin)
         continues = self._begin(saved, has_entries=survey.changes > 0)
@@ -175,6 +181,8 @@ class Replay:
             self._after_step("removing cleared keys")
         with self._lock:
             adopted = persistence.account(saved, whole=self._whole)
+            if saved is not None:
+                persistence.doubt_if_outlived(saved, self._clock.reading())
             if saved is not None and not saved.origin:  # releases up to 0.8.0 save none
                 persistence.note_older_tags(self._clock.reading())
         self._flag_older_sessions()

@@ -22,7 +22,7 @@ from crdtcache.core.replica import Replica
 from crdtcache.core.value_bytes import wire_size
 from crdtcache.native import untracked
 from crdtcache.process.clocks import TimeSource
-from crdtcache.storage.change_log.change_log_file import ChangeLogFile
+from crdtcache.storage.change_log.change_log_file import ChangeLogFile, Unreadable
 from crdtcache.storage.change_log.disk_format import (
     Change,
     encode_accounted,
@@ -34,6 +34,7 @@ from crdtcache.storage.change_log.disk_format import (
 )
 from crdtcache.storage.evicted_values import EvictedValues
 from crdtcache.storage.saving.commits import Commits
+from crdtcache.storage.saving.folder_lock import SavePoint
 from crdtcache.storage.saving.log_compaction import Compaction, order_of_use
 from crdtcache.storage.value_log.value_keeper import ValueKeeper
 
@@ -85,6 +86,10 @@ class LogWriter:
         """Whether a compaction is under way or due, so that the next save should follow at once."""
         return self._compaction is not None or self._is_compaction_due()
 
+    def save_point(self) -> SavePoint:
+        """How far the saves have got."""
+        return SavePoint(self._database.last_row(), self._accounted.clear_version[0])
+
     def _is_compaction_due(self) -> bool:
         """A compaction waits while a job or a peer fills the cache, because it would double the work of the saves."""
         return self._database.needs_compaction and not self._is_filling
@@ -115,7 +120,12 @@ class LogWriter:
                     self._parts.append(self._replica.persistence.checkpoint().entries)
 
     def save(self, *, compacts: bool = True) -> int:
-        """Save the changes, with the next piece of a compaction. Returns the number of the checkpoint."""
+        """Save the changes, with the next piece of a compaction. Returns the number of the checkpoint.
+
+        Raises `Unreadable` instead if the replica has given up the folder's entries, so that those stay in the file.
+        """
+        if self._replica.persistence.take_verdict():
+            raise Unreadable("the hosts that went on without it are back without their disks")
         if compacts and self._compaction is None and self._is_compaction_due():
             with self._lock:
                 self._compaction = Compaction(self._replica, self._database.next_row)

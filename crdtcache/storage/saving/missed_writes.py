@@ -56,7 +56,7 @@ def _may_have_pid(peer: Peer, pid: int) -> bool:
 class MissedWrites:
     """The notes in `folder`: the one that `replica` leaves, and those that it finds. `lock` is that of the node.
 
-    A folder that `is_durable` is never discarded, as in `OutdatedMark`. `is_private`: the node shares its cache with
+    A folder that `is_durable` is never set aside, as in `OutdatedMark`. `is_private`: the node shares its cache with
     no other, so the holder may be a second run of the same program, with a cache of its own.
     """
 
@@ -138,13 +138,14 @@ class MissedWrites:
     def outdate(self, read_context: Callable[[], Accounted | None]) -> bool:
         """Whether the folder must not be read, because it would undo a noted write. Call it before each load."""
         self._found = sorted(self._folder.glob(f"{self._prefix}*"))
-        if not self._found or self._is_durable or not (self._folder / ENTRIES).exists():
+        if not (self._found or self._noted) or self._is_durable or not (self._folder / ENTRIES).exists():
             return False
         saved = read_context()
         try:
             noted = [version for path in self._found for version in _read(path)]
         except (OSError, ValueError, TypeError):  # a crash or a full disk has cut a note short
             return True
+        noted += self._noted  # a folder that was read-only has not taken this replica's own note
         if saved is not None:
             noted = _lacking(saved, noted)
         with self._lock:
@@ -164,7 +165,7 @@ class MissedWrites:
         return is_young and not (journal.evicted or journal.unsafe_gc or journal.shed)
 
     def clear(self) -> None:
-        """Remove the notes that were found, because the folder was discarded or has been saved since."""
+        """Remove the notes that were found, because the folder was set aside or has been saved since."""
         while self._found:
             with suppress(OSError):
                 self._found.pop().unlink()

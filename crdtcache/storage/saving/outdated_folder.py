@@ -19,6 +19,7 @@ from pathlib import Path
 from crdtcache.core.persistence import Persistence
 from crdtcache.process.files import sync_folder
 from crdtcache.storage.change_log.change_log_file import ENTRIES, OUTDATED
+from crdtcache.storage.saving.aside import set_aside
 from crdtcache.storage.value_log.log import VALUES
 
 _log = logging.getLogger("crdtcache")
@@ -115,8 +116,8 @@ class OutdatedMark:
             _remove(self._outdated)
             self._is_set = False
 
-    def discard_entries(self, *, with_values: bool) -> bool:
-        """Before the folder is read: remove what an earlier run has marked. Returns whether there was such a mark.
+    def set_marked_aside(self, *, with_values: bool) -> bool:
+        """Before the folder is read: set aside what an earlier run has marked. Returns whether the folder is empty now.
 
         A change log beside the mark stays. It was begun later, as by an earlier release after a rollback.
         """
@@ -125,10 +126,10 @@ class OutdatedMark:
             return False
         is_outdated = not self._entries.exists()
         if is_outdated:
-            _journal_of(self._entries).unlink(missing_ok=True)
-            if with_values:
-                shutil.rmtree(self._folder / VALUES, ignore_errors=True)
-        _remove(self._outdated)
+            _move_if_there(_journal_of(self._entries), _journal_of(self._outdated))
+        set_aside(self._outdated)
+        if is_outdated and with_values:
+            shutil.rmtree(self._folder / VALUES, ignore_errors=True)
         return is_outdated
 
 

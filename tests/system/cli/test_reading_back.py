@@ -83,7 +83,7 @@ class Operator:
     def restore(self):
         site = self.site
         folder = site.top / "new/volume"
-        status = self._run("restore", site.top / "backup", "--path", folder)
+        status = self._run("restore", site.top / "backup", "--path", folder, "--whole")
         assert self.counts[0] in self.said
         assert {path.stat().st_uid for path in [folder, *folder.rglob("*")]} == {site.folder.stat().st_uid}
         alone = {**site.settings, "listen": None, "control": False, "path": folder, "maxsize": 1_000}

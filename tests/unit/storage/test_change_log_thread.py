@@ -201,7 +201,7 @@ def test_a_file_of_a_later_version_is_set_aside(tmp_path):
         assert second.values() == {}
         assert "it has format 99" in second.conditions[0]
         second.put(y=2)
-    with sqlite3.connect(tmp_path / "aside.db") as connection:
+    with sqlite3.connect(next(tmp_path.glob("aside.*")) / "cache.db") as connection:
         assert connection.execute("PRAGMA user_version").fetchone() == (99,)
     connection.close()
     with Process(tmp_path) as third:

@@ -1,0 +1,53 @@
+"""Keeps an old folder from undoing the removals of the hosts that have outlived it. Rule: "outlived" (S6).
+
+Usually such a host brings the folder up to date. But if all of them are back without their disks, nobody knows what
+they have removed. The replica then clears all that is as old as its folder, on every member, and sets the files aside.
+
+Decision: a clear (D5) at the folder's stamp. Refused: to forget the entries here, because a member may have taken them
+before the last host is back. The writes since that stamp stay.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+
+from crdtcache.core.clock import STEP, Reading
+from crdtcache.core.map.checkpoint import Accounted
+from crdtcache.core.members.readiness import ReadinessState
+from crdtcache.core.wire.messages import Frontier
+
+
+class OutlivedFolder:
+    """Judges the folder of a replica that is not ready yet. `clear_upto` spreads a clear with the given version."""
+
+    def __init__(self, joining: ReadinessState, clear_upto: Callable[[tuple[int, int], Reading], None]) -> None:
+        #: Whether the files are yet to be set aside. The storage layer resets it.
+        self.is_outdated = False
+        self._joining = joining
+        self._clear_upto = clear_upto
+        self._clear_version = (0, 0)
+        self._writers: dict[int, None] = {}  # the origins of the folder's writes, while it is in doubt
+        self._strangers: dict[int, None] = {}  # the members that knew none of those writes when they linked
+        joining.before_judging = self._judge
+
+    def doubt(self, saved: Accounted) -> None:
+        """The replica has loaded a folder beside which other hosts were up, and which has been away for long."""
+        writers = [origin for origin, last, _ in saved.frontiers if last]
+        self._writers = dict.fromkeys(writers or [saved.origin])  # all writers may be pruned (C6)
+        self._clear_version = (saved.stamp | (STEP - 1), saved.origin)
+
+    def meet(self, member: int, frontiers: Iterable[Frontier], prune_point: int, reading: Reading) -> None:
+        """Take the first context on a link to `member`."""
+        if not self._writers or member in self._strangers:
+            return
+        if prune_point or any(now and origin in self._writers for origin, _, now in frontiers):
+            self._writers = {}  # it continues the same history, and knows the removals if anybody does
+        else:
+            self._strangers[member] = None
+            self._judge(reading)
+
+    def _judge(self, reading: Reading) -> None:
+        if self._writers and not self._joining.ready and self._joining.are_all_among(self._strangers):
+            self._writers = {}
+            self.is_outdated = True
+            self._clear_upto(self._clear_version, reading)

@@ -1,0 +1,66 @@
+"""Takes the sessions and the results of functions out of a restored copy, because they may have ended since its backup.
+
+Decision: the copy then accounts for no write. Otherwise its node would take the entries that are left out for deleted,
+and end them on the members that still run (O3).
+"""
+
+from __future__ import annotations
+
+import time
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import nullcontext
+from pathlib import Path
+
+from crdtcache.core.clock import stamp_ms
+from crdtcache.core.entry import AS_OF, COUNT, EXPIRES, STAMP, STATE, Entry, Key, is_own_tag, is_pinned, is_session
+from crdtcache.core.full_cache.older_sessions import is_older_session
+from crdtcache.core.map.internal_keys import is_tag
+from crdtcache.core.map.load_order import is_fill
+from crdtcache.storage.backup.contents import BackupKeys
+from crdtcache.storage.backup.files import AnyDatabase
+from crdtcache.storage.change_log.disk_format import decode_accounted, encode_accounted, encode_changes
+from crdtcache.tuning import Tuning
+
+SESSIONS = "sessions"
+RESULTS = "results"
+_LOAD_MS = Tuning().load_ms()
+
+
+def finish_restore(target: Path, contents: BackupKeys, context: bytes, *, is_whole: bool) -> Counter[str]:
+    """Mark the copy in `target` as restored. Unless it `is_whole`, leave entries out, and count them by their kind."""
+    left_out: Counter[str] = Counter()
+    if not context:
+        return left_out
+    saved = decode_accounted(context)._replace(is_restored=True)
+    now_ms = 1_000 * time.time()
+    has_gaps = False
+
+    def rows() -> Iterator[bytes]:
+        nonlocal has_gaps
+        for entries in () if is_whole else contents.entries(context):
+            kinds = {key: kind for key, entry in entries.items() if (kind := _kind_of(key, entry, saved.origin))}
+            left_out.update(kind for key, kind in kinds.items() if not 0 < entries[key][EXPIRES] <= now_ms)
+            # A result that `put` has stored looks like a plain value, but it ends with the tag of its function.
+            if keys := [*kinds, *filter(is_own_tag, entries)]:
+                has_gaps = True
+                yield encode_changes([(key, None) for key in keys])
+
+    def new_context() -> bytes:
+        return encode_accounted(saved._replace(prune_point=0, frontiers=[], dots=[]) if has_gaps else saved)
+
+    with AnyDatabase(target, "", nullcontext()) as database:
+        database.load(lambda *_: True)
+        database.save(rows(), new_context, 0, anew=False)
+    return left_out
+
+
+def _kind_of(key: Key, entry: Entry, saver: int) -> str:
+    """`SESSIONS`, `RESULTS`, or "" for an entry that stays. `saver` is 0 in releases that flag no sessions."""
+    if is_tag(key) or is_pinned(entry) or entry[STATE] == COUNT:
+        return ""
+    if is_session(entry) or (not saver and is_older_session(key, entry)):
+        return SESSIONS
+    # An `add`, such as that of a redeemed code, is dated back further than any load.
+    is_added = stamp_ms(entry[STAMP]) - stamp_ms(entry[AS_OF]) >= _LOAD_MS
+    return RESULTS if entry[AS_OF] != entry[STAMP] and not (is_added or is_fill(entry)) else ""
