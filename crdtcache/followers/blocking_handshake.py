@@ -44,13 +44,14 @@ class BlockingHandshake:
             messages.explain(error, credentials)
         except ssl.SSLError as error:
             messages.explain_tls(error)
+        messages.check_listener(credentials, self._connection)
         code, reason = messages.mismatch(hello, own)
         if reason:
             raise Refused(reason, here=True, code=code)
         return hello, self._tls
 
     def _open(self, credentials: Credentials) -> None:
-        opening = messages.opening_of(credentials)
+        opening = messages.opening_of(credentials, self._connection)
         if credentials.client is None:
             self._send(opening)
             return

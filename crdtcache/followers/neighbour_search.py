@@ -14,7 +14,7 @@ from crdtcache.followers.connection import Connection
 from crdtcache.followers.framed_socket import FramedSocket
 from crdtcache.followers.host_lock import HostLock
 from crdtcache.followers.upstream_discovery import PeerSource, UpstreamSearch
-from crdtcache.network.security.credentials import NONE, Credentials, CredentialSource, Keys, from_keys
+from crdtcache.network.security.credentials import Credentials, CredentialSource, Keys, from_keys, without_secret
 from crdtcache.process.fork_hooks import rng, unforked
 from crdtcache.process.platforms import now
 
@@ -43,7 +43,7 @@ class NeighbourSearch(PeerSource):
                 return from_keys(Keys(*keys[:2]), listens=False)
             with unforked:
                 source = load_credentials()
-            return source() if source is not None else NONE
+            return source() if source is not None else without_secret(insecure=settings.insecure)
 
         self._credentials = credentials
         self._lock = lock

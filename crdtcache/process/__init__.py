@@ -5,6 +5,7 @@
 - Threads: `threads` starts them safely, and `switch_interval` changes how often Python switches between them.
 - The life of the process: `fork_hooks`, `exit_hooks`, `pids`, and `app_servers` for gevent, gunicorn, uvicorn and
   uWSGI.
-- The system: `clocks`, `files`, the `socket_folder` of a host, and `platforms` for all that differs between systems.
+- The system: `clocks`, `files`, the `socket_folder` of a host, `socket_owner`, and `platforms`
+  for all that differs between systems.
 - `request_scope` knows the web request that the caller serves, and `own_writes` what that request has changed.
 """

@@ -41,7 +41,7 @@ from crdtcache.network.connecting.async_lookup import resolve
 from crdtcache.network.connecting.neighbours import await_neighbours, warn_if_apart, warn_of_other_user
 from crdtcache.network.connecting.seed_lookup import Answers, Seeds, SeedSource
 from crdtcache.network.connecting.tcp_sockets import FULL, DialFailure, Listening, PortTaken
-from crdtcache.network.security.credentials import NONE, CredentialSource
+from crdtcache.network.security.credentials import CredentialSource, without_secret
 from crdtcache.network.security.hello import check_hello
 from crdtcache.process.clocks import TimeSource
 from crdtcache.process.fork_hooks import rng
@@ -112,7 +112,7 @@ class Listener:
         self._fewer = trio.Event()
 
     def _new_admission(self) -> Admission:
-        credentials = self._credentials or (lambda: NONE)
+        credentials = self._credentials or (lambda: without_secret(insecure=not self._exposed))
         calls = self._learn_own_address, self._connect
         return Admission(
             self._replica,

@@ -20,8 +20,8 @@ from __future__ import annotations
 
 import hmac
 import ssl
-from collections.abc import Callable, Collection
-from contextlib import suppress
+from collections.abc import Callable, Collection, Iterator
+from contextlib import contextmanager, suppress
 from typing import NoReturn
 
 import trio
@@ -29,17 +29,20 @@ import trio
 from crdtcache.core.wire.messages import Hello
 from crdtcache.network.framing import FrameTooLong, LinkLost
 from crdtcache.network.link import FrameStream
+from crdtcache.network.security import same_user
 from crdtcache.network.security.credentials import TAG_BYTES, Credentials
 from crdtcache.network.security.hello import (
     HANDSHAKE_BYTES,
     KINDS,
     MAGIC,
     OPENING_BYTES,
+    OTHER_USER,
     REFUSALS,
     SORRY,
     WRONG_SECRET,
     NotAPeer,
     Refused,
+    check_listener,
     explain,
     explain_tls,
     mismatch,
@@ -84,7 +87,9 @@ async def shake_hands(
 async def _call(
     stream: trio.abc.Stream, introduce: Callable[[], Hello], credentials: Credentials
 ) -> tuple[FrameStream, Hello, Hello]:
-    opening = opening_of(credentials)
+    sock = getattr(stream, "socket", None)
+    with _link_errors():
+        opening = opening_of(credentials, sock)
     if credentials.client is None:
         await _send(stream, opening)
     else:
@@ -98,6 +103,8 @@ async def _call(
         if isinstance(stream, TlsStream) and stream.alert:  # in TLS 1.3 the caller hears only now if it was refused
             raise Refused(f"it does not accept this node's certificate: {stream.alert}", here=False) from None
         raise
+    with _link_errors():
+        check_listener(credentials, sock)
     code, reason = mismatch(hello, own)
     if reason:
         raise Refused(reason, here=True, code=code)
@@ -128,6 +135,15 @@ async def check_opening(stream: trio.abc.Stream, credentials: Credentials) -> Cr
         await _refuse(
             stream, b"IS:" + own_kind, f"the two are secured differently: {theirs} there, {credentials.kind} here"
         )
+    if credentials.server is None:
+        sock = getattr(stream, "socket", None)
+        with _link_errors():
+            if same_user.is_of_family(sock, tag):
+                return credentials
+            is_stranger = not credentials.admits_any_user and same_user.is_stranger(sock)
+        if is_stranger:
+            await _refuse(stream, OTHER_USER)
+        return credentials
     fitting = [choice for choice in credentials.choices or (credentials,) if hmac.compare_digest(tag, choice.tags[0])]
     if not fitting:
         await _refuse(stream, WRONG_SECRET)
@@ -171,6 +187,14 @@ async def _refuse(stream: trio.abc.Stream, code: bytes, reason: str = "") -> NoR
                 break
             last = bytes(data)
     raise Refused(reason or REFUSALS[code], here=True, code=code, is_expected=last.endswith(SORRY))
+
+
+@contextmanager
+def _link_errors() -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        raise LinkLost(f"the connection has ended: {error}") from None
 
 
 async def _send(stream: trio.abc.Stream, data: bytes) -> None:

@@ -25,7 +25,7 @@ from crdtcache.network.connecting.async_lookup import resolve
 from crdtcache.network.connecting.seed_lookup import Seeds
 from crdtcache.network.framing import LinkLost
 from crdtcache.network.link import FrameStream
-from crdtcache.network.security.credentials import NONE, Credentials
+from crdtcache.network.security.credentials import Credentials, without_secret
 from crdtcache.network.security.hello import FOREIGN, NotAPeer, Refused
 from crdtcache.process.clocks import TimeSource
 from crdtcache.process.fork_hooks import rng
@@ -138,7 +138,7 @@ class Joiner:
     async def _find_giver(self, request: CopyRequest) -> int:
         """Ask the seeds in the order in which they answer. Sets `_giver`, and returns the size of its copy."""
         source = credentials_of(self._settings)
-        credentials = NONE if source is None else source()
+        credentials = without_secret(insecure=self._settings.insecure) if source is None else source()
         addresses = await self._addresses()
         answers, neighbours = trio.open_memory_channel[_CalledSeed | None](_MOST_CALLED)
 

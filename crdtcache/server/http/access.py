@@ -22,6 +22,7 @@ from starlette.responses import PlainTextResponse, Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from crdtcache.config.addresses import Address
+from crdtcache.process.socket_owner import is_of_other_user
 
 _HEADERS: Final = {
     "cache-control": "no-store",
@@ -38,10 +39,11 @@ class AccessCheck:
     """Passes requests on to `app`, or refuses them.
 
     `token`: callers need it if it is not empty. `local`: only this machine can reach the app. Otherwise all requests
-    are refused as long as there is no token.
+    are refused as long as there is no token. Without a token, other users get only `/metrics`, unless `insecure`.
     """
 
-    def __init__(self, app: ASGIApp, token: bytes, *, local: bool) -> None:
+    def __init__(self, app: ASGIApp, token: bytes, *, local: bool, insecure: bool = False) -> None:
+        self._admits_any_user = insecure or bool(token)
         self._app = app
         self._token = token
         self._local = local
@@ -57,6 +59,8 @@ class AccessCheck:
             await send(message)
 
         refusal = self._refusal(scope["method"], fields_of(scope)) if scope["type"] == "http" else None
+        if refusal is None and not self._admits_any_user and scope["path"] != "/metrics" and _is_of_other_user(scope):
+            refusal = _refused(403, "without a token, this port serves only the user who runs it")
         await (refusal or self._app)(scope, receive, send_safely)
 
     def _refusal(self, method: str, headers: dict[str, str]) -> Response | None:
@@ -72,6 +76,11 @@ class AccessCheck:
         if not _names_this_machine(headers.get("host", "")):
             return _refused(403, "without a token, only names of this machine are served, such as localhost")
         return None
+
+
+def _is_of_other_user(scope: Scope) -> bool:
+    ends = scope.get("server"), scope.get("client")
+    return all(end and Address(*end).ip for end in ends) and is_of_other_user(scope["server"], scope["client"])
 
 
 def _refused(status: int, text: str, headers: dict[str, str] | None = None) -> Response:

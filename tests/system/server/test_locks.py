@@ -7,6 +7,7 @@ from contextlib import contextmanager
 import pytest
 
 from crdtcache import ConfigError, Node
+from crdtcache.node import assembly_of
 from crdtcache.server.redis.listener import RedisPort
 from crdtcache.testing import LocalCluster
 from crdtcache.timeouts import TIMEOUTS
@@ -82,7 +83,8 @@ def test_a_loser_at_the_same_node_hears_after_the_winner(monkeypatch):
 
 
 def test_a_failure_of_the_port_before_an_election_does_not_block_its_key(monkeypatch):
-    with door(resp=CONFIRMING) as (_, port):
+    with door(resp=CONFIRMING) as (node, port):
+        monkeypatch.setattr(assembly_of(node).waiting, "has_rivals", lambda: True)
         with monkeypatch.context() as patch, Peer(port) as client:
             patch.setattr(RedisPort, "_answer", lambda *_: 1 / 0)
             client.send([b"SET", b"a", b"1", b"NX"])

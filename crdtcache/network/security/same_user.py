@@ -1,0 +1,47 @@
+"""Keeps the accounts of one machine apart on links without a secret.
+
+A server may fork its workers as root, and then give them another user. Such a worker shows its parent a proof that
+only the forks of one process can make, in the tag of its first bytes. It is bound to the ports of that connection.
+"""
+
+from __future__ import annotations
+
+import hmac
+import os
+import socket
+from typing import Any, Final
+
+from crdtcache.network.security.credentials import TAG_BYTES
+from crdtcache.process.socket_owner import is_of_other_user
+
+_FAMILY_KEY: Final = os.urandom(32)
+_BEGAN_AS_ROOT: Final = hasattr(os, "geteuid") and os.geteuid() == 0
+
+
+def _proof(caller: tuple[Any, ...], listener: tuple[Any, ...]) -> bytes:
+    return hmac.digest(_FAMILY_KEY, b"%d %d" % (caller[1], listener[1]), "sha256")[:TAG_BYTES]
+
+
+def _ends(sock: Any) -> tuple[tuple[Any, ...], tuple[Any, ...]] | None:
+    """The addresses of a TCP connection, the own one first. None for any other, as in tests."""
+    if getattr(sock, "family", None) not in (socket.AF_INET, socket.AF_INET6):
+        return None
+    return sock.getsockname(), sock.getpeername()
+
+
+def family_tag(sock: Any) -> bytes | None:
+    """The tag that a caller sends if it has given up root. Raises OSError."""
+    ends = _ends(sock) if _BEGAN_AS_ROOT and os.geteuid() else None
+    return None if ends is None else _proof(*ends)
+
+
+def is_of_family(sock: Any, tag: bytes) -> bool:
+    """Whether the caller on `sock` is a fork of this process or of its parent. Raises OSError."""
+    ends = _ends(sock)
+    return ends is not None and hmac.compare_digest(tag, _proof(ends[1], ends[0]))
+
+
+def is_stranger(sock: Any) -> bool:
+    """Whether another account is at the other end of `sock`, which has received bytes. Raises OSError."""
+    ends = _ends(sock)
+    return ends is not None and is_of_other_user(*ends)

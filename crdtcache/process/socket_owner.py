@@ -1,0 +1,58 @@
+"""Tells whether another account of this machine is at the other end of a connection on loopback.
+
+A cache without a secret admits only its own user, and root, who can read its memory anyway. Linux names the owner of a
+socket through netlink. Other systems do not, so there every account is admitted.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import os
+import socket
+import struct
+import sys
+from typing import Any, Final
+
+_SOCK_DIAG: Final = 4  # the netlink protocol
+_BY_FAMILY: Final = 20  # the type of its requests and answers
+_HEAD: Final = struct.Struct("=IHHII")
+_OWNER_AT: Final = 80  # the place of the user and the inode in an answer
+
+
+def is_of_other_user(here: tuple[Any, ...], there: tuple[Any, ...]) -> bool:
+    """Whether the socket at `there`, which is connected to the own one at `here`, belongs to a stranger.
+
+    The caller must have received bytes from it, because a socket has no owner before it is accepted.
+    """
+    if sys.platform != "linux" or not _ip(there).is_loopback:
+        return False
+    try:
+        if _owner(here, there) is None:  # this kernel does not tell
+            return False
+        return _owner(there, here) not in (os.geteuid(), 0)
+    except OSError:  # netlink is forbidden
+        return False
+
+
+def _ip(address: tuple[Any, ...]) -> ipaddress.IPv4Address | ipaddress.IPv6Address:
+    ip = ipaddress.ip_address(str(address[0]).partition("%")[0])
+    return getattr(ip, "ipv4_mapped", None) or ip
+
+
+def _owner(local: tuple[Any, ...], remote: tuple[Any, ...]) -> int | None:
+    """The user of the TCP socket with these addresses. None if there is none, or its process has closed it."""
+    if sys.platform != "linux":
+        return None
+    family = socket.AF_INET if _ip(local).version == 4 else socket.AF_INET6
+    request = (
+        struct.pack("=BBxxi", family, socket.IPPROTO_TCP, -1)  # in any state
+        + struct.pack("!HH16s16s", local[1], remote[1], _ip(local).packed, _ip(remote).packed)
+        + struct.pack("=Iq", 0, -1)  # on any interface, and with any cookie
+    )
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_DGRAM, _SOCK_DIAG) as kernel:
+        kernel.send(_HEAD.pack(_HEAD.size + len(request), _BY_FAMILY, 1, 0, 0) + request)
+        answer = kernel.recv(4_096, socket.MSG_DONTWAIT)
+    if _HEAD.unpack_from(answer)[1] != _BY_FAMILY:
+        return None
+    user, inode = struct.unpack_from("=II", answer, _OWNER_AT)
+    return int(user) if inode else None

@@ -1,0 +1,82 @@
+"""Without a secret, a cache serves only the account that runs it, and the workers that its process has forked."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+from crdtcache import Node
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux" or os.geteuid() != 0, reason="only root can change its user")
+
+# The imports come first, because the other user may be unable to read this Python.
+BEGIN = """
+import os, socket, sys
+import crdtcache.followers.upstream_discovery
+from crdtcache import JoinRefused, Node
+from crdtcache.testing import LocalCluster
+
+with LocalCluster(2) as cluster:
+    cluster[0]["a"] = 1
+    cluster.converged()
+
+def as_other_user(address, **options):
+    os.setuid(54321)
+    with Node([address], control=False, **options) as node:
+        try:
+            print(node.wait_ready(30) and node.get("session"), flush=True)
+        except JoinRefused as refusal:
+            print(refusal, flush=True)
+"""
+
+
+def output_of(code):
+    done = subprocess.run(
+        [sys.executable, "-c", BEGIN + code], capture_output=True, text=True, timeout=120, check=False
+    )
+    return done.stdout or done.stderr
+
+
+@pytest.mark.parametrize("role", ["listen=None", "follow=True"])
+@pytest.mark.parametrize(("insecure", "said"), [(False, "different users"), (True, "Ada")])
+def test_another_user_joins_only_an_insecure_node(role, insecure, said):
+    with Node(listen="127.0.0.1:0", insecure=insecure) as node:
+        node["session"] = "Ada"
+        assert said in output_of(f"as_other_user({node.status()['address']!r}, {role})")
+
+
+def test_a_forked_worker_that_gives_up_root_joins_its_parent():
+    assert "Ada" in output_of("""
+reader, writer = os.pipe()
+if not os.fork():
+    as_other_user(os.read(reader, 99).decode(), listen=None)
+    os._exit(0)
+with Node(listen="127.0.0.1:0") as parent:
+    parent["session"] = "Ada"
+    os.write(writer, parent.status()["address"].encode())
+    os.wait()
+""")
+
+
+@pytest.mark.parametrize(
+    ("port", "request_bytes", "said"),
+    [
+        ("resp", b"GET session\r\n", "only the user who runs it"),
+        ("http", b"GET /keys/session HTTP/1.0\r\nHost: localhost\r\nX-Forwarded-For: 10.0.0.1\r\n\r\n", " 403 "),
+        ("http", b"GET /metrics HTTP/1.0\r\nHost: localhost\r\n\r\n", " 200 "),
+    ],
+)
+def test_a_port_without_a_password_gives_another_user_no_value(port, request_bytes, said):
+    with Node(listen=None, **{port: "127.0.0.1:0"}) as node:
+        node["session"] = "Ada"
+        number = node.status()[port].rpartition(":")[2]
+        assert said in output_of(f"""
+os.setuid(54321)
+with socket.socket() as client:
+    client.connect(("127.0.0.1", {number}))
+    client.sendall({request_bytes!r})
+    print(client.recv(999))
+""")
