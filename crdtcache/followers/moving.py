@@ -75,7 +75,7 @@ def collect_losses(connection: Connection, *, may_stay: bool) -> Check:
 
 def _keep_loss(connection: Connection, reply: Fields) -> None:
     """The upstream reports a loss only once, and that report was meant for the next wait of a caller."""
-    if replica_calls.cause_in(reply) is replica_calls.Cause.LOST:
+    if replica_calls.cause_in(reply) is replica_calls.AckFailure.LOST:
         with connection.lock:
             connection.follower.queue.unreported.add()
 

@@ -9,7 +9,7 @@ import pytest
 
 from crdtcache import Node, Version, WouldBlock
 from crdtcache.cache.interfaces.cluster_view import Reach
-from crdtcache.core.wire.replica_calls import Cause, cause_in
+from crdtcache.core.wire.replica_calls import AckFailure, cause_in
 from tests.memory import MemoryCluster
 
 
@@ -142,13 +142,13 @@ def test_a_wait_for_some_regions_names_none_of_another(to: Reach, silent: list[s
 @pytest.mark.parametrize(
     ("reply", "cause"),
     [
-        (["in other words", 2], Cause.LOST),
-        (["to=3, and writes may be lost", 0], Cause.OTHER),
-        (["of a later release", 99], Cause.OTHER),
-        (["2 of this follower's writes may be lost: too large"], Cause.LOST),
-        (["a large value is still on its way to b"], Cause.ARRIVING),
-        (["to=3, and only 1 other node is known to be up"], Cause.TOO_FEW),
-        (["not yet heard from b"], Cause.OTHER),
+        (["in other words", 2], AckFailure.LOST),
+        (["to=3, and writes may be lost", 0], AckFailure.OTHER),
+        (["of a later release", 99], AckFailure.OTHER),
+        (["2 of this follower's writes may be lost: too large"], AckFailure.LOST),
+        (["a large value is still on its way to b"], AckFailure.ARRIVING),
+        (["to=3, and only 1 other node is known to be up"], AckFailure.TOO_FEW),
+        (["not yet heard from b"], AckFailure.OTHER),
     ],
 )
 def test_the_words_of_a_reply_count_only_if_it_has_no_cause(reply, cause):
