@@ -126,6 +126,18 @@ BUGS = {
         ("an invalidation beats an older load",),
         suited.changes_by("cleared"),
     ),
+    "set-undoes-delete": Bug(
+        "crdtcache.loading.fills.Fills._if_recent",
+        lambda *_: None,
+        ("an invalidation beats an older load",),
+        suited.changes_by("fill"),
+    ),
+    "result-outlives-its-part": Bug(
+        "crdtcache.loading.misses.run_and_store.depend_on_loads",
+        lambda *_: None,
+        ("an invalidation beats an older load",),
+        suited.changes_by("nested"),
+    ),
     "invalidation-misses-other-release": Bug(
         "crdtcache.loading.invalidations.Invalidations.end_other_releases",
         lambda *_, **__: None,

@@ -72,19 +72,19 @@ def query_many(takes, keys):
     return rows
 
 
-price = node.cached(ttl="1h", key="price:{key}")(query)
-tagged_price = node.cached(ttl="1h", key="tagged:{key}", tags=["table:{key}", "row:{key}"])(query)
-role = node.cached(ttl="1h", key="role:{key}", partition_ttl=PARTITION_TTL)(query)
+price = node.cached(ttl="1h", key="price:{key}", ignore=["takes"])(query)
+tagged_price = node.cached(ttl="1h", key="tagged:{key}", ignore=["takes"], tags=["table:{key}", "row:{key}"])(query)
+role = node.cached(ttl="1h", key="role:{key}", ignore=["takes"], partition_ttl=PARTITION_TTL)(query)
 stock = node.cached_many(ttl="1h", key="stock:{}", ignore=["takes"])(query_many)
 tagged_stock = node.cached_many(ttl="1h", key="tagged-stock:{}", ignore=["takes"], tags=["row:{}"])(query_many)
-rate = node.cached(ttl="1h", key="rate:{key}", stale_ttl="1h", source_lag=0.1)(query)
-profile = node.cached(ttl="1h", key="profile:{key}", regional=True)(query)
+rate = node.cached(ttl="1h", key="rate:{key}", ignore=["takes"], stale_ttl="1h", source_lag=0.1)(query)
+profile = node.cached(ttl="1h", key="profile:{key}", ignore=["takes"], regional=True)(query)
 tariff = node.cached(ttl="1h", key="tariff:{key}", ignore=["takes"])(query)
 # One function in three releases, which run side by side.
 releases = [node.cached(ttl="1h", key="fee:{key}", ignore=["takes"], version=number)(query) for number in range(3)]
-aprice = node.cached(ttl="1h", key="aprice:{key}")(aquery)
-atagged_price = node.cached(ttl="1h", key="atagged:{key}", tags=["row:{key}", "table:{key}"])(aquery)
-arole = node.cached(ttl="1h", key="arole:{key}", partition_ttl=PARTITION_TTL)(aquery)
+aprice = node.cached(ttl="1h", key="aprice:{key}", ignore=["takes"])(aquery)
+atagged_price = node.cached(ttl="1h", key="atagged:{key}", ignore=["takes"], tags=["row:{key}", "table:{key}"])(aquery)
+arole = node.cached(ttl="1h", key="arole:{key}", ignore=["takes"], partition_ttl=PARTITION_TTL)(aquery)
 
 
 @node.cached(ttl="1h", key="offer:{key}", ignore=["takes"])
@@ -102,6 +102,14 @@ def report(key, takes):
     row = query(key, takes)
     node.add_tags(f"row:{key}")
     node.add_tags(f"table:{key}")
+    return row
+
+
+@node.cached(ttl="1h", key="invoice:{key}", ignore=["takes"])
+def invoice(key, takes):
+    """It has no tag, and is never invalidated itself."""
+    row = price(key, takes / 2)
+    time.sleep(takes / 2)
     return row
 
 

@@ -41,6 +41,8 @@ def test_any_hundred_seeds_have_each_tour_and_mostly_the_set_up_of_the_manual(fi
 HINTS = {
     "clear-deletes-known-results": 1052,
     "invalidation-misses-other-release": 99,
+    "set-undoes-delete": 175,
+    "result-outlives-its-part": 220,
     "release-frees-successor": 139,
     "load-survives-clear": 44,
     "dogpile-stores-invalidated-load": 3,

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import json
 import time
-from contextlib import suppress
+from contextlib import closing, nullcontext, suppress
 
 from crdtcache import LockError, LockNotOwnedError, NoAnswer
 from crdtcache.contrib.sessions import SessionEnded
+from crdtcache.process import noted_misses
 from tests.swarm import web
 from tests.swarm.entry_points import tables
 from tests.swarm.entry_points.holding import Held
@@ -32,6 +33,8 @@ LOADERS = (
     "release-0",
     "release-1",
     "release-2",
+    "fill",
+    "nested",
 )
 _OTHER_ROW = "other"
 
@@ -155,11 +158,31 @@ def log_out(service, user, everywhere):
         service.sessions.log_out(service.world.cookies[user])
 
 
+def _fill(service, key, takes):
+    """`get`, a query and `set`. Without the middleware, the handler stands for a task of Celery."""
+    with nullcontext() if noted_misses.current() is not None else closing(_Task()):
+        if (row := service.node.fetch(f"filled:{key}")) is None:
+            row = service.query(key, takes)
+            service.node.set(f"filled:{key}", row, "1h")
+    return tuple(row)
+
+
+class _Task:
+    def __init__(self):
+        self._misses = noted_misses.Misses()
+        noted_misses.in_context.set(self._misses)
+
+    def close(self):
+        self._misses.end()
+
+
 def load(service, key, loader, takes):
     if loader.startswith("page"):
         return tuple(json.loads(web.fetch(service.apps.flask, f"/{loader}/{key}?takes={takes}").text))
     if loader == "namespace":
         return service.prices.get_or_set(key, lambda: service.query(key, takes))
+    if loader == "fill":
+        return _fill(service, key, takes)
     if loader == "given-tag":
         return service.node.get_or_set(f"given:{key}", lambda: service.query(key, takes), tags=[f"row:{key}"])
     if loader.startswith("batch"):
@@ -174,6 +197,7 @@ def load(service, key, loader, takes):
         "written": service.price,
         "regional": service.profile,
         "cleared": service.tariff,
+        "nested": service.invoice,
         **{f"release-{number}": each for number, each in enumerate(service.releases)},
     }
     return functions[loader](key, takes)
@@ -200,6 +224,8 @@ def _invalidate(service, key, loader):
         service.stock.invalidate(0, [_OTHER_ROW, key])
     elif loader == "regional":
         service.profile.invalidate(key, 0)
+    elif loader == "fill":
+        service.node.delete(f"filled:{key}")
     elif loader == "cleared":
         service.tariff.cache_clear()
     elif loader.startswith("release"):
