@@ -1,7 +1,7 @@
 """Django's sessions in the cache: `SESSION_ENGINE = "crdtcache.contrib.django_sessions"`.
 
 This is Django's engine for caches, with a check that the alias `SESSION_CACHE_ALIAS` is a crdtcache. The backend itself
-makes a log-out final (`_shared.session_adapter`), so Django's own engine behaves the same.
+makes a log-out final (`_session_adapter`), so Django's own engine behaves the same.
 """
 
 from __future__ import annotations

@@ -5,7 +5,6 @@ outages          how long an adapter waits for a silent replica, and what it doe
 text_options     reads options that are given as text
 rewrites         turns the `set` of an unchanged value into a touch
 final_sessions   stores and ends sessions so that no save undoes a log-out
-session_adapter  the sessions of Django and Flask-Session
 session_lookups  tells what the `set` of a session means, by the lookup before it
 new_sessions     tells whether a session is saved by the request that began it
 held_hits        counts the hits of rate limits with few writes

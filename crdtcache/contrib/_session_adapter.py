@@ -1,6 +1,6 @@
 """Gives the sessions of Django and Flask-Session the guarantees of `Sessions`, through `get`, `set` and `delete`.
 
-What a `set` means depends on the lookup before it (`session_lookups`):
+What a `set` means depends on the lookup before it (`_shared.session_lookups`):
 
     after a hit, unchanged        an extension, which mostly writes nothing, and loses to any other change
     after a hit, changed          a save, which never creates the session
