@@ -5,7 +5,7 @@ argument.
 
 - Writes from peers: `lwwmap` decides on each, and `bulk` takes many at once. `causal_context` records which writes were
   seen. `replication_log` has the recent ones, from which `log_stretch` and `deltas` make messages.
-- Removal: `expiry` with its `removal_queues`, `eviction`, `clears` and `excluding_clears`. `forgetting` frees whole
+- Removal: `expiry` with its `removal_queues`, `eviction` and `clears`. `forgetting` frees whole
   entries, and `forgotten_horizon` then refuses the writes that come too late.
 - Counters: `counter_writes` adds, `counter_value` defines the sum, and `counters` keeps it ready.
 - Computed values: `load_order` orders them against invalidations, with `source_lag` and `crossed_changes`.
