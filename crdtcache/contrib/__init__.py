@@ -4,7 +4,8 @@ A `Node` works without them: it is a plain object that starts in any thread or l
 types that its framework stores.
 
 - Backends for a framework's own cache API: `django`, `flask` and `dogpile`, on their common `adapter`. `locations`
-  gives them their node from a URL. For OpenStack, there are `oslo` and `auth_token`.
+  gives them their node from a URL, and `_session_adapter` has the sessions of the first two.
+  For OpenStack, there are `oslo` and `auth_token`.
 - More for Django: `django_settings`, `django_sessions`, `django_redis_methods` with its `lock`, and the private
   `_django`.
 - Responses as values: `django_responses` and `flask_responses`. `responses` caches whole pages.
