@@ -30,6 +30,30 @@ def a_lock_outlasts_that_of_another_region(tour):
         sleep(1)
 
 
+def _winners(tour, workers, claim):
+    """How many of `workers` get a true result from `claim`, which they call up to 30 ms apart."""
+    calls = []
+    for worker in tour.random.sample(workers, len(workers)):
+        calls.append(tour.meanwhile(worker.task, claim))
+        sleep(tour.random.choice([0, 0, 0.0002, 0.03]))
+    return sum(bool(call.result()) for call in calls)
+
+
+@after(a_lock_outlasts_that_of_another_region)
+def a_plain_add_has_one_winner_in_its_region(tour):
+    for number in range(8):
+        key = f"{tour.key}-{number}"
+        claim = tour.random.choice([node.add(key, 1), node.set(key, 1, if_absent=True, tags=[tour.key] * (number % 2))])
+        tour.expect(_winners(tour, [tour.here, tour.there], claim), 1)
+
+
+@after(a_lock_outlasts_that_of_another_region)
+def a_job_has_one_winner_in_all_regions(tour):
+    workers = [tour.here, tour.there, tour.worker_on("us-1")]
+    for number in range(8):
+        tour.expect(_winners(tour, workers, node.add(f"{tour.key}-{number}", 1, ttl=60, confirm="all")), 1)
+
+
 @after(a_lock_outlasts_that_of_another_region)
 def a_slow_function_runs_once_for_all_regions(tour):
     report = tour.cached()

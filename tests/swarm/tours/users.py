@@ -145,7 +145,7 @@ def a_remembered_session_slides_by_its_own_ttl(tour):
 def a_delete_frees_a_lock_and_no_renewal_takes_it_back(tour):
     holder = tour.meanwhile(tour.here.task, tour.holding(1.5, ttl=1, renew=True))
     sleep(SPREAD_S)
-    tour.there.post(node.delete(tour.key))
+    tour.there.post(node.delete(f"__lock__:{tour.key}"))
     first = tour.there.task(tour.holding(3, timeout=0))
     with tour.raises(LockNotOwnedError):
         holder.result()
