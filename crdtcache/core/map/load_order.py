@@ -114,7 +114,7 @@ class LoadOrder:
         return max(changed_at(entry) if entry is not None else 0, self._clears.version_for(key)[0])
 
     def written(self, key: Key) -> int:
-        """As `latest`, but a crossing (A6) is no change."""
+        """As `latest`, but without the mark of crossed changes (A6)."""
         entry = self._table.entries.get(key)
         return max(entry[AS_OF] if entry is not None else 0, self._clears.version_for(key)[0])
 
@@ -146,7 +146,7 @@ class LoadOrder:
         self.latest_forgotten = max(self.latest_forgotten, least)
 
     def is_outdated(self, key: Key, loaded: Entry, wall_ms: int) -> bool:
-        """Whether a follower has begun the load of `loaded` before a crossing (A6)."""
+        """Whether a follower has begun the load of `loaded` between two crossed changes (A6)."""
         crossings = self.crossings
         if not (crossings.of_keys or crossings.of_clears) or loaded[AS_OF] == loaded[STAMP] or is_pinned(loaded):
             return False
@@ -213,7 +213,7 @@ def is_fill(entry: Entry) -> bool:
 
 
 def follows_no_removal(entry: Entry) -> bool:
-    """Whether `entry` is a `set` that is dated back and has replaced no recent tombstone. No crossing (A6) ends it."""
+    """Whether `entry` is a `set` that is dated back and follows no recent tombstone. No crossing ends it."""
     return entry[STATE] in (LIVE, GHOST) and entry[AS_OF] & _LAST == FILL
 
 
