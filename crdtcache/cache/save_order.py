@@ -1,6 +1,6 @@
 """Orders a write that needs its key to exist, such as `set(if_present=True)`, so that it undoes no delete or clear.
 
-Such a save is dated back like a load (A1), so a removal that is still on its way beats it. While this node may lack
+Such a save is dated back like a load, so a removal that is still on its way beats it. While this node may lack
 older removals too, it is dated back as far as the tombstones allow.
 
 Decision: it is not always dated back that far. A load that began before it would then replace it.

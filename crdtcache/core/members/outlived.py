@@ -26,14 +26,14 @@ class OutlivedFolder:
         self._joining = joining
         self._clear_upto = clear_upto
         self._clear_version = (0, 0)
-        self._writers: dict[int, None] = {}  # the origins of the folder's writes, while it is in doubt
+        self._writers: dict[int, None] = {}  # the origins of the folder's writes, until it is judged
         self._strangers: dict[int, None] = {}  # the members that knew none of those writes when they linked
         joining.before_judging = self._judge
 
-    def doubt(self, saved: Accounted) -> None:
+    def watch(self, saved: Accounted) -> None:
         """The replica has loaded a folder beside which other hosts were up, and which has been away for long."""
         writers = [origin for origin, last, _ in saved.frontiers if last]
-        self._writers = dict.fromkeys(writers or [saved.origin])  # all writers may be pruned (C6)
+        self._writers = dict.fromkeys(writers or [saved.origin])  # all writers may be pruned
         self._clear_version = (saved.stamp | (STEP - 1), saved.origin)
 
     def meet(self, member: int, frontiers: Iterable[Frontier], prune_point: int, reading: Reading) -> None:

@@ -1,7 +1,7 @@
 """Takes the sessions and the results of functions out of a restored copy, because they may have ended since its backup.
 
 Decision: the copy then accounts for no write. Otherwise its node would take the entries that are left out for deleted,
-and end them on the members that still run (O3).
+and end them on the members that still run.
 """
 
 from __future__ import annotations

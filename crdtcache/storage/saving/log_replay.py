@@ -182,7 +182,7 @@ class Replay:
         with self._lock:
             adopted = persistence.account(saved, whole=self._whole)
             if saved is not None:
-                persistence.doubt_if_outlived(saved, self._clock.reading())
+                persistence.watch_if_outlived(saved, self._clock.reading())
             if saved is not None and not saved.origin:  # releases up to 0.8.0 save none
                 persistence.note_older_tags(self._clock.reading())
         self._flag_older_sessions()
