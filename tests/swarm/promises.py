@@ -255,7 +255,7 @@ class Promises:
         return host in self._acknowledged(write)
 
     def follows(self, call: Call, write: Call) -> bool:
-        """Whether `call` began after its host had confirmed `write`. No error of a clock excuses it then."""
+        """Whether `call` began after its host had confirmed `write`. No error of a clock exempts it then."""
         return self.has_confirmed(call.host, write) and self.must_see(call, write)
 
     def must_see_or_miss(self, read: Call, write: Call) -> bool:

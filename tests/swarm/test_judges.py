@@ -503,7 +503,7 @@ def test_a_restart_exempts_misses_until_its_start_is_over(further, read_at, is_e
     assert bool(broken(calls, KILL, *further, read_s=4, one_copy_per_host=True, disk=True)) != is_exempt
 
 
-def test_a_wrong_clock_does_not_excuse_a_confirmed_write():
+def test_a_wrong_clock_does_not_exempt_a_confirmed_write():
     skew = Trouble("skew", "eu-2", 0, 30, by=-0.2)
     first = call(1, 1, "put", "old", None, "region", result=True)
     later = [call(1.02, 2, "delete"), call(1.04, 1, "get", "one", result="old")]
@@ -512,7 +512,7 @@ def test_a_wrong_clock_does_not_excuse_a_confirmed_write():
 
 
 @pytest.mark.parametrize(("regions", "after_s"), [(("eu",), 0.02), (("eu", "us"), 0.6)])
-def test_a_wrong_clock_does_not_excuse_a_confirmed_invalidation(regions, after_s):
+def test_a_wrong_clock_does_not_exempt_a_confirmed_invalidation(regions, after_s):
     skew = Trouble("skew", "eu-1", 0, 30, by=-0.2)
     calls = [call(1, 1, "change", result=1), call(1 + after_s, 2, "load", result=(0, 0.99))]
     assert broken(calls, skew, regions=regions) == ["an invalidation beats an older load"]
