@@ -47,8 +47,10 @@ static bool find_own_write(const SharedMemory *shared, PyObject *key, Entry *own
             PyObject *entry = attribute(write, ENTRY);
             return entry != NULL && entry_parse(entry, own) == 0 && (own->state == LIVE || own->state == DEAD);
         }
-        bool only_flags_a_session = PyLong_AsLong(code) == TOUCH && attribute(write, IS_UNCACHED) == Py_True;
-        if (!only_flags_a_session)
+        /* Such a touch flags a session, or extends a tag. Until it is applied, the former expiry is shown, which can only
+         * make the follower repeat it. */
+        bool keeps_the_value = PyLong_AsLong(code) == TOUCH && attribute(write, IS_UNCACHED) == Py_True;
+        if (!keeps_the_value)
             return false;
     }
     return true;

@@ -27,7 +27,7 @@ import xxhash
 from crdtcache.cache.arguments import ArgumentConverter
 from crdtcache.loading.keys.call_keys import Call, KeyOf, Tags, by_name, listed, tag_maker
 from crdtcache.loading.keys.function_names import plain_name
-from crdtcache.loading.keys.releases import OWN, call_name, call_tag
+from crdtcache.loading.keys.releases import OWN, ROWS, call_name, call_tag
 from crdtcache.loading.keys.source_places import source_place
 from crdtcache.values.libraries import loaded
 from crdtcache.values.second_attempt import unless_failing
@@ -128,7 +128,7 @@ class OwnTags:
 
     def of_rows(self, call: Call) -> str:
         """The tag of the calls that differ from `call` only in the state of its ORM objects."""
-        return f"{GROUP}rows:{self._name_of(call)}"
+        return ROWS + self._name_of(call)
 
     def with_defaults(self, call: Call) -> Call:
         """`call` without its optional arguments."""

@@ -24,6 +24,8 @@ OWN: Final = OWN_TAG.removeprefix(TAG)
 """The beginning of the name of each tag that a cached function gives to its results by itself."""
 
 CALL: Final = f"{OWN}call:"
+ROWS: Final = f"{OWN}group:rows:"
+"""The beginning of the tag of all keys that a call has for different states of its ORM objects."""
 
 _VERSION: Final = re.compile(r"@-?[0-9]+")
 _LENGTHS_FOR_MARK: Final = re.compile(r"\x1f[0-9,]+,(?=(\x1f@-?[0-9]+)?\Z)")

@@ -248,7 +248,7 @@ def test_uncontended_misses_are_stored_in_c():
     node, batches = Node(listen=None), []
     replica, square = (
         assembly_of(node).state.replica,
-        node.cached(ttl="1h", key="square:{number}")(lambda number: [number**2]),
+        node.cached(ttl="1h")(lambda number: [number**2]),
     )
     square._loader.pace = AlwaysQuick()
     flush = replica.batches.flush
