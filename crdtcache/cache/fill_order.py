@@ -185,7 +185,8 @@ class FillOrder:
             as_of = backend.began(fill.key, reading, writes=True) + FILL_AT_REMOVAL
         else:
             as_of = _as_of(fill.missed, entry)
-        return backend.put_loaded(fill.key, stored, fill.expires_at, as_of, reading)
+        put = self._state.remote.put_unchecked if entry is None else backend.put_loaded
+        return put(fill.key, stored, fill.expires_at, as_of, reading)
 
 
 def _removed_at(entry: Entry | None) -> int:

@@ -58,6 +58,8 @@ def checks(calls, promises):
                 continue
             if promises.must_see(read, change) and not is_a_tie:
                 yield Check(_RULES[change.name], revision >= change.result, (change, read))
+            elif read.args[1:2] == ("fill",):
+                continue  # a worker without a lease serves what it has set itself
             elif promises.must_see_or_miss(read, change) and not is_a_tie and not joins_a_run(read, calls):
                 yield Check("no result is kept without a lease", revision >= change.result, (change, read))
 

@@ -1,0 +1,20 @@
+"""A follower that gets no answer for the key of a fill leaves the decision to its replica."""
+
+from __future__ import annotations
+
+from tests.system.followers.support import led
+from tests.unit.loading.test_fills import elsewhere, request
+
+
+def test_a_silent_replica_still_lets_only_the_delete_win():
+    with led() as (replica, follower):
+        with request():
+            assert not follower.get_many(["deleted", "kept"])
+            elsewhere(replica.delete, "deleted")
+            with replica._state.lock:
+                elsewhere(follower.namespace("other").clear)  # so that it cannot tell what it has forgotten
+                follower.evict("deleted")
+                follower.evict("kept")
+                follower.set_many({"deleted": "old", "kept": "row"})
+        assert follower.wait_replicated(timeout=30).ok
+        assert dict(replica) == {"kept": "row"}
