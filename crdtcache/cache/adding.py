@@ -110,11 +110,14 @@ class Adder:
         if presence.age_limit.get() is not None:  # the replica knows no `partition_ttl`
             delete = state.gate.wrap(WriteKind.CHANGE, lambda at: presence.delete_if_too_old(state.backend, own, at))
             state.change(delete, None, (own,))
-        if guards and (stored := self._writer.with_tag_versions(own, stored, expires, guards)) is None:
+        proposed = self._writer.with_tag_versions(stored, expires, guards) if guards else stored
+        if guards and proposed is None:
             return None
         options = self._options(TIMEOUTS.election_s) | ({"pin": True, "confirm": "region"} if pin else {})
-        if not self._waiting.elect(key, Encoded(stored, expires), None, **options):
+        if not self._waiting.elect(key, Encoded(proposed, expires), None, **options):
             return None
+        if key_region(key) is not None:  # only the winner may invalidate the values of the other regions
+            self._writer.set_stored(own, stored, expires, guards)
         if isinstance(expires_at, Deadline):
             end = partial(presence.touch, state, own, expires)
             state.change(state.gate.wrap(WriteKind.CHANGE, lambda at: end(at, FINAL)), False, tagged=own)

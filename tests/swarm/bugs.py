@@ -102,6 +102,16 @@ BUGS = {
         lambda *_: None,
         ("a lock outlasts that of another region",),
     ),
+    "plain-add-asks-nobody": Bug(
+        "crdtcache.cache.adding.Adder.needs_election",
+        lambda _: False,
+        ("a plain add has one winner in its region",),
+    ),
+    "job-asks-only-its-region": Bug(
+        "crdtcache.runtime.waits.wait_replicated.AckWait._depends_on",
+        lambda wait, member: member.record.region == wait._region,
+        ("a job has one winner in all regions",),
+    ),
     "load-survives-clear": Bug(
         "crdtcache.contrib.adapter.Adapter._clear_beginning",
         _delete_known_keys,

@@ -194,7 +194,7 @@ def test_the_neighbour_grants_no_lock_while_it_has_not_noticed_the_loss(winner, 
 @pytest.mark.parametrize(("fault", "after_s"), [("deploy", 0), ("crash", 5)])
 def test_a_release_that_has_crossed_the_conflict_outlasts_its_replica(winner, neighbour, fault, after_s, monkeypatch):
     # A delta has only the latest entry of a key, so the neighbour may never get the release itself.
-    monkeypatch.setattr(Reservations, "_follow_contested", lambda *_: None)
+    monkeypatch.setattr(Reservations, "_note_beaten", lambda *_: None)
     with hosts(3) as sim:
         take_in_both_regions(sim, winner)
         sim.fault("cut", winner, 0.5)

@@ -299,16 +299,14 @@ ORDINARY_WRITES = {
 
 
 @pytest.mark.parametrize("write", ORDINARY_WRITES)
-def test_an_ordinary_write_below_a_regional_namespace_is_logged_once(cache, caplog, write):
+def test_an_ordinary_write_below_a_regional_namespace_is_refused(cache, write):
     cache.namespace("cart", regional=True).set("bob", "pen")
     for number in range(200):  # enough for the native writes to begin
         cache[f"carts:{number}"] = "on"
-    assert not caplog.messages
-    for _ in range(2):
+    with pytest.raises(ConfigError, match="regional namespace 'cart'") as refusal:
         ORDINARY_WRITES[write](cache)
-        (message,) = caplog.messages
-        assert "regional namespace 'cart'" in message
-        assert "ada" not in message
+    assert "ada" not in str(refusal.value)
+    assert "cart:ada" not in cache
 
 
 def test_a_pin_is_refused_because_no_other_region_could_invalidate_it(cache):
@@ -365,3 +363,13 @@ def test_a_save_invalidates_the_results_that_were_built_from_the_former_value():
     for value in "abc":
         carts["1"] = value
         assert page() == [value]
+
+
+def test_a_result_that_is_made_of_a_regional_namespace_is_stored_only_if_it_is_regional():
+    cache = Node(listen=None, region="eu")
+    carts = cache.namespace("cart", regional=True)
+    carts["ada"] = ["tea"]
+    for name, regional in ("page", False), ("local", True):
+        page = cache.cached(key=name, regional=regional)(lambda: carts.get("ada"))
+        assert page() == ["tea"]
+        assert page.peek() == (["tea"] if regional else MISSING)
