@@ -30,19 +30,19 @@ from crdtcache.timeouts import TIMEOUTS
 _PAUSE_S: Final = 0.02
 
 
-class _Begun(NamedTuple):
+class _HoldingChain(NamedTuple):
     """The holdings that a thread or task has begun, the latest first. Those that have ended are dropped now and then.
 
     It never changes, because a new task starts with that of its creator.
     """
 
     holding: Holding
-    earlier: _Begun | None
+    earlier: _HoldingChain | None
     room: int  # how many more may come before the ended ones are dropped
 
 
 # With this, callers that share a `Lock` each end their own holding.
-_begun: ContextVar[_Begun | None] = ContextVar("crdtcache locks", default=None)
+_begun: ContextVar[_HoldingChain | None] = ContextVar("crdtcache locks", default=None)
 
 
 def _holdings_begun() -> Iterator[Holding]:
@@ -55,12 +55,12 @@ def _holdings_begun() -> Iterator[Holding]:
 def _note_begun(holding: Holding) -> None:
     chain = _begun.get()
     if chain is not None and chain.room:
-        assign(_begun, _Begun(holding, chain, chain.room - 1))
+        assign(_begun, _HoldingChain(holding, chain, chain.room - 1))
         return
     kept = [holding, *(each for each in _holdings_begun() if not each.has_ended)]
     chain = None
     for each in reversed(kept):
-        chain = _Begun(each, chain, len(kept) - 1)
+        chain = _HoldingChain(each, chain, len(kept) - 1)
     assign(_begun, chain)
 
 

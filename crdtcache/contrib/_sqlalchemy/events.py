@@ -18,7 +18,7 @@ from sqlalchemy.engine.cursor import FullyBufferedCursorFetchStrategy
 from sqlalchemy.orm import InstanceEvents, Mapper, Session
 
 from crdtcache.contrib._sqlalchemy.attached_rows import AttachedRows, attached_mappers
-from crdtcache.contrib._sqlalchemy.locked_tables import Result
+from crdtcache.contrib._sqlalchemy.locked_tables import ResultRows
 from crdtcache.contrib._sqlalchemy.locks import RowLock
 from crdtcache.contrib._sqlalchemy.needed_parts import MERGED
 from crdtcache.contrib._sqlalchemy.rereading import was_attached
@@ -119,14 +119,14 @@ def _after_statement(connection: Any, cursor: Any, sql: str, values: object, con
             rows.reread_due()
 
 
-def _fetch_all(cursor: Any, context: Any) -> Result | None:
+def _fetch_all(cursor: Any, context: Any) -> ResultRows | None:
     """Buffer the result. A streamed query locks a row only when it is fetched, and may block its connection."""
     has_rows = cursor.description is not None or context._is_server_side  # noqa: SLF001
     if not has_rows or isinstance(context.cursor_fetch_strategy, FullyBufferedCursorFetchStrategy):
         return None
     rows = list(cursor.fetchall())
     context.cursor_fetch_strategy = FullyBufferedCursorFetchStrategy(cursor, cursor.description, rows)
-    return Result([column[0] for column in cursor.description or ()], rows)
+    return ResultRows([column[0] for column in cursor.description or ()], rows)
 
 
 def _after_result(connection: Any, *_: object) -> None:

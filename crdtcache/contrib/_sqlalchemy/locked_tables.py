@@ -44,18 +44,18 @@ class _Constant(NamedTuple):
 _Tokens: TypeAlias = "list[Any]"
 
 
-class _Unreadable(Exception):
+class _UnknownForm(Exception):
     """The statement has a form that this module does not know."""
 
 
-class Source(NamedTuple):
+class TableUse(NamedTuple):
     """One use of a table. `values` has, for some of its columns, all values that a locked row can have there."""
 
     table: str
     values: list[tuple[str, list[object]]]
 
 
-class Result(NamedTuple):
+class ResultRows(NamedTuple):
     """The rows of a statement, and the names of their columns from the cursor."""
 
     columns: list[str]
@@ -68,14 +68,14 @@ class LockedTables:
     `sources` is None if its form is unknown. Each of its `names` may then be a locked table.
     """
 
-    def __init__(self, sql: str, parameters: Any, result: Result | None) -> None:
+    def __init__(self, sql: str, parameters: Any, result: ResultRows | None) -> None:
         tokens = list(_tokens_of(sql, parameters))
         self.names = {_name_of(token)[-1] for token in tokens if isinstance(token, str)}
-        self.sources: list[Source] | None = None
+        self.sources: list[TableUse] | None = None
         if _UNREADABLE.isdisjoint(token for token in tokens if isinstance(token, str)):
             try:
                 self.sources = _sources_of(_nested(iter(tokens)), result)
-            except (_Unreadable, RecursionError):
+            except (_UnknownForm, RecursionError):
                 self.sources = None
 
 
@@ -134,22 +134,22 @@ def _words_in(tokens: _Tokens, *, with_subqueries: bool) -> Iterator[str]:
 def _clauses_of(tokens: _Tokens) -> dict[str, _Tokens]:
     """The tokens after each keyword, such as "where"."""
     if not _is_statement(tokens):
-        raise _Unreadable
+        raise _UnknownForm
     clauses: dict[str, _Tokens] = {}
     for position, token in enumerate(tokens):
         if not position or _is_among(token, _CLAUSES):
             is_late_from = _is_among(token, ("from",)) and "where" in clauses  # as in IS DISTINCT FROM
             if is_late_from or (token in clauses and token not in ("for", "lock")):
-                raise _Unreadable
+                raise _UnknownForm
             clause = clauses[token] = []
         else:
             clause.append(token)
     if tokens[0] != "update" and not ({"select", "from"} <= clauses.keys() and tokens[0] in ("select", "with")):
-        raise _Unreadable
+        raise _UnknownForm
     return clauses
 
 
-def _sources_of(statement: _Tokens, result: Result | None) -> list[Source]:
+def _sources_of(statement: _Tokens, result: ResultRows | None) -> list[TableUse]:
     clauses = _clauses_of(statement)
     tables = list(_tables_in([*clauses.get("update", []), ",", *clauses.get("from", [])]))
     columns = [*_compared(clauses.get("where", [])), *_returned(clauses, result, is_join=len(tables) > 1)]
@@ -158,7 +158,7 @@ def _sources_of(statement: _Tokens, result: Result | None) -> list[Source]:
         if isinstance(table, list):
             sources += _sources_of(table, None)
         else:
-            sources.append(Source(table, [(name[-1], values) for name, values in columns if name[-2] in ("", alias)]))
+            sources.append(TableUse(table, [(name[-1], values) for name, values in columns if name[-2] in ("", alias)]))
     for keyword, clause in clauses.items():
         for subquery in _subqueries_in(clause):
             is_locking = not {"for", "lock"}.isdisjoint(_words_in(subquery, with_subqueries=True))
@@ -182,7 +182,7 @@ def _tables_in(clause: _Tokens) -> Iterator[tuple[str | _Tokens, str]]:
         elif isinstance(table, list):
             yield from _tables_in(table)
         elif rest and not isinstance(rest[0], str):  # a function
-            raise _Unreadable
+            raise _UnknownForm
         else:
             alias = rest[0] if rest and rest[0] not in _AFTER_TABLE else table
             yield _name_of(table)[-1], _name_of(alias)[-1]
@@ -203,7 +203,7 @@ def _compared(condition: _Tokens) -> Iterator[tuple[list[str], list[object]]]:
 
 
 def _returned(
-    clauses: dict[str, _Tokens], result: Result | None, *, is_join: bool
+    clauses: dict[str, _Tokens], result: ResultRows | None, *, is_join: bool
 ) -> Iterator[tuple[list[str], list[object]]]:
     """The columns of tables that the result has for each locked row, with their values."""
     selected = clauses.get("select", [])

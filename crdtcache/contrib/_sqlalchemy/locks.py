@@ -10,7 +10,7 @@ from functools import cached_property
 from typing import Any
 from uuid import UUID
 
-from crdtcache.contrib._sqlalchemy.locked_tables import LockedTables, Result, Source
+from crdtcache.contrib._sqlalchemy.locked_tables import LockedTables, ResultRows, TableUse
 from crdtcache.contrib._sqlalchemy.statements import SqlEffect
 
 
@@ -18,7 +18,7 @@ class RowLock:
     """A statement that has locked rows, with the `parameters` that its driver has got, and its `result` if known."""
 
     def __init__(
-        self, sql: str, parameters: Any, result: Result | None, dialect: Any, effect: SqlEffect, context: Any
+        self, sql: str, parameters: Any, result: ResultRows | None, dialect: Any, effect: SqlEffect, context: Any
     ) -> None:
         self.dialect = dialect
         #: Whether it is a write, which the caller may use as a lock.
@@ -26,7 +26,7 @@ class RowLock:
         self._statement = sql, parameters, result
         self._is_procedure = effect is SqlEffect.CALL
         self._is_text = context is None or context.is_text  # the program's own SQL may name a view
-        self._keys: dict[int, _Keys] = {}  # for each list of values in `_tables`, by its id
+        self._keys: dict[int, _KeyValues] = {}  # for each list of values in `_tables`, by its id
 
     @cached_property
     def _tables(self) -> LockedTables:
@@ -59,7 +59,7 @@ class RowLock:
             return known.isdisjoint(self._tables.names)
         return self._is_text and any(source.table not in known for source in self._tables.sources)
 
-    def _has_other_keys(self, source: Source, state: Any) -> bool:
+    def _has_other_keys(self, source: TableUse, state: Any) -> bool:
         for key, value in zip(state.mapper.primary_key, state.identity, strict=True):
             columns = state.mapper.get_property_by_column(key).columns
             names = {column.name.lower() for column in columns if column.table.name.lower() == source.table}
@@ -69,9 +69,9 @@ class RowLock:
                 return True
         return False
 
-    def _keys_of(self, values: list[object]) -> _Keys:
+    def _keys_of(self, values: list[object]) -> _KeyValues:
         if id(values) not in self._keys:
-            self._keys[id(values)] = _Keys(values)
+            self._keys[id(values)] = _KeyValues(values)
         return self._keys[id(values)]
 
 
@@ -94,7 +94,7 @@ class HeldLocks:
         return False
 
 
-class _Keys:
+class _KeyValues:
     """The values that a statement has asked for or returned in a column of a primary key."""
 
     def __init__(self, values: list[object]) -> None:

@@ -8,11 +8,11 @@ from contextlib import suppress
 import trio
 
 from crdtcache.network.connecting import seed_lookup
-from crdtcache.network.connecting.seed_lookup import PATIENCE_S, Answers, Lookup, Seeds
+from crdtcache.network.connecting.seed_lookup import EARLY_ANSWERS_S, LookupRound, SeedAnswers, Seeds
 from crdtcache.timeouts import TIMEOUTS
 
 
-async def resolve(seeds: Seeds, meanwhile: Callable[[], Awaitable[object]] = trio.lowlevel.checkpoint) -> Answers:
+async def resolve(seeds: Seeds, meanwhile: Callable[[], Awaitable[object]] = trio.lowlevel.checkpoint) -> SeedAnswers:
     """Look up all `seeds`. While some answers are late, `meanwhile` is called now and then, to use the others."""
     answered = trio.Semaphore(0)
     token = trio.lowlevel.current_trio_token()
@@ -21,12 +21,12 @@ async def resolve(seeds: Seeds, meanwhile: Callable[[], Awaitable[object]] = tri
         with suppress(trio.RunFinishedError):
             token.run_sync_soon(answered.release)
 
-    lookup = Lookup(seeds, _start_thread, on_answer)
+    lookup = LookupRound(seeds, _start_thread, on_answer)
     with trio.move_on_after(TIMEOUTS.resolve_s):
         while not lookup.advance():
-            with trio.move_on_after(PATIENCE_S) as patience:
+            with trio.move_on_after(EARLY_ANSWERS_S) as pause:
                 await answered.acquire()
-            if patience.cancelled_caught:
+            if pause.cancelled_caught:
                 await meanwhile()
     return seeds.answers()
 

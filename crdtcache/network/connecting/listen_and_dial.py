@@ -39,7 +39,7 @@ from crdtcache.network.connecting.admission import Admission, Admitted, Stranger
 from crdtcache.network.connecting.advertise import OwnAddress, first_address
 from crdtcache.network.connecting.async_lookup import resolve
 from crdtcache.network.connecting.neighbours import await_neighbours, warn_if_apart, warn_of_other_user
-from crdtcache.network.connecting.seed_lookup import Answers, Seeds, SeedSource
+from crdtcache.network.connecting.seed_lookup import SeedAnswers, Seeds, SeedSource
 from crdtcache.network.connecting.tcp_sockets import FULL, DialFailure, Listening, PortTaken
 from crdtcache.network.security.credentials import CredentialSource, without_secret
 from crdtcache.network.security.hello import check_hello
@@ -425,8 +425,8 @@ class Listener:
             self._open_own_seed(address)
         if isinstance(admitted, str):
             with self._lock:
-                is_spare = address in self._replica.links.directory.book.spares()
-            if not is_spare:
+                is_excluded = address in self._replica.links.directory.book.excluded()
+            if not is_excluded:
                 self._note_alone(address, admitted)
             return
         with self._lock:
@@ -473,7 +473,7 @@ class Listener:
         if (answers := self._seeds.answers()).addresses:
             await self._use(answers)
 
-    async def _use(self, answers: Answers) -> dict[str, str]:
+    async def _use(self, answers: SeedAnswers) -> dict[str, str]:
         """Tell the replica of the seeds. Returns the reason for each name without addresses, unless it is gone."""
         book = self._replica.links.directory.book
         with self._lock:

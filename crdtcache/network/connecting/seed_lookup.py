@@ -26,7 +26,7 @@ from crdtcache.timeouts import TIMEOUTS
 SeedSource: TypeAlias = "str | Iterable[str] | Callable[[], Iterable[str]] | None"
 _Start: TypeAlias = "Callable[[Callable[[], None]], object]"
 
-PATIENCE_S = 0.1
+EARLY_ANSWERS_S = 0.1
 """After so long without a further answer, those that have come are used."""
 
 _MOST_ADDRESSES = 10_000
@@ -36,7 +36,7 @@ _HANGS_S = 30.0
 _MOST_THREADS = 4
 
 
-class Answers(NamedTuple):
+class SeedAnswers(NamedTuple):
     """All addresses of all seeds as "ip:port", and the reason for each seed whose last lookup has given none."""
 
     addresses: list[str]
@@ -88,7 +88,7 @@ class Seeds:
         names = [str(seed) for seed in self.given if not seed.loopback]
         return parse(address, "peers").loopback and any(address in self._addresses.get(name, ()) for name in names)
 
-    def answers(self) -> Answers:
+    def answers(self) -> SeedAnswers:
         """What the lookups have found so far. A seed without an answer this time keeps its last addresses."""
         seeds = self.given
         asked = self.questions()
@@ -100,7 +100,9 @@ class Seeds:
         failures = {name: why for name in asked if (why := self._errors.get(name, silence))}
         found = [self._addresses.get(str(seed), []) if seed.ip is None else [str(seed)] for seed in seeds]
         self._note_pools(dict(zip(map(str, seeds), found, strict=True)))
-        return Answers(list(dict.fromkeys(address for some in found for address in some))[:_MOST_ADDRESSES], failures)
+        return SeedAnswers(
+            list(dict.fromkeys(address for some in found for address in some))[:_MOST_ADDRESSES], failures
+        )
 
     def questions(self) -> dict[str, Callable[[], None]]:
         """The blocking call for each thing that must be looked up: the callable, and each name."""
@@ -151,7 +153,7 @@ class Seeds:
             self._errors[str(seed)] = ""
 
 
-class Lookup:
+class LookupRound:
     """One round in which each of the `seeds` is looked up. The caller limits its time, and reads `Seeds.answers`.
 
     `start` runs a function in another thread, which calls `on_answer` at its end.

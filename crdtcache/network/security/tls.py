@@ -14,7 +14,7 @@ import trio
 
 from crdtcache.network.framing import LinkLost
 from crdtcache.network.link import READ_BYTES, Layer, read_some
-from crdtcache.network.security.credentials import Context
+from crdtcache.network.security.credentials import TlsContext
 from crdtcache.network.security.tls_codec import TlsCodec
 from crdtcache.process.fork_hooks import unforked
 
@@ -29,7 +29,7 @@ class TlsStream(TlsCodec, Layer):
     def __init__(
         self,
         stream: trio.abc.Stream,
-        context: Context,
+        context: TlsContext,
         *,
         server: bool,
         session: ssl.SSLSession | None = None,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import ssl
 
 from crdtcache.network.framing import HEADER, FrameTooLong
-from crdtcache.network.security.credentials import Context
+from crdtcache.network.security.credentials import TlsContext
 from crdtcache.process.fork_hooks import unforked
 
 _RECORD_BYTES = 16_384  # the most data in one record of TLS
@@ -21,7 +21,7 @@ class TlsCodec:
 
     _broken: type[Exception] = ConnectionResetError  # what `decrypted` raises
 
-    def __init__(self, context: Context, *, server: bool, session: ssl.SSLSession | None, opening: bytes) -> None:
+    def __init__(self, context: TlsContext, *, server: bool, session: ssl.SSLSession | None, opening: bytes) -> None:
         self.alert = ""
         self._has_heard = False
         self._coming, self._going = ssl.MemoryBIO(), ssl.MemoryBIO()

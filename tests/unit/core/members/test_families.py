@@ -82,6 +82,6 @@ def test_each_address_is_tried_once(good, bad):
 def test_only_several_addresses_of_one_family_come_and_go(monkeypatch, hosts, is_pool):
     monkeypatch.setattr(seed_lookup, "hosts_of", lambda _: hosts.split())
     seeds = seed_lookup.Seeds("web")
-    seed_lookup.Lookup(seeds, lambda work: work(), lambda: None).advance()
+    seed_lookup.LookupRound(seeds, lambda work: work(), lambda: None).advance()
     assert len(seeds.answers().addresses) == len(hosts.split())
     assert bool(seeds.pooled) is is_pool
