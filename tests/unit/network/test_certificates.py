@@ -171,7 +171,7 @@ async def test_changed_files_are_read_again_and_broken_ones_change_nothing(autho
     assert second is not first
     (authority.folder / "node.crt").write_text("half a file")
     broken = source()
-    assert broken[:-1] == second[:-1]
+    assert broken._replace(problem="") == second
     assert "the former certificate stays in use" in broken.problem
     assert source().problem  # until it can be read
 
