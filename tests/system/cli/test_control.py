@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import signal
 import socket
 import stat
@@ -297,7 +298,7 @@ def test_inspect_reports_a_result_that_was_too_large(run):
         assert len(load("home")) == 20_000
         said = run("inspect", "page:home", "--node", workers[0].name)[1]
         assert said.startswith("'page:home' is not here: this node could not store it ")
-        assert said.endswith("(a value of 20000 bytes is above the limit of 10000 bytes)")
+        assert re.search(r"\(a value of 20000 bytes is above the limit of 99\d\d bytes\)$", said)  # less its tags
         workers[0]["page:home"] = "<html>"
         assert "is here" in run("inspect", "page:home", "--node", workers[0].name)[1]
 

@@ -198,7 +198,7 @@ cache = crdtcache.Node(listen=None).start()
 double = cache.cached(lambda number: 2 * number)
 double(1)
 double.cache_clear()
-print(cache.wait_ready(0), cache.wait_ready(0, min_peers=1), cache.fetch("absent", 7), len(cache))
+print(cache.wait_ready(0), cache.wait_ready(0, min_peers=1), cache.fetch("absent", 7), len(list(cache)))
 """
 
 

@@ -78,7 +78,7 @@ class Side:
         self.map = self.state.replica.map
         self.events, self.spilled, self.runs = [], [], 0
         self.functions = [
-            self.node.cached(key="k{number}", **options)(self.load)
+            self.node.cached(key="k{number}", ignore=["value", "meanwhile"], **options)(self.load)
             for options in ({}, {"ttl": "2s", "stale_ttl": 1}, {"ttl": None, "version": 2}, {"ttl": 1, "version": 3})
         ]
         for function in self.functions:
