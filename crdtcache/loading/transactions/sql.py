@@ -17,6 +17,9 @@ _HARMLESS: Final = re.compile(
     r"|LOWER|UPPER|LENGTH|CONCAT|NOW|DATE|DATE_TRUNC|EXTRACT|JSON_EXTRACT|JSON_QUOTE|SET_CONFIG|CURRENT_SETTING",
     re.IGNORECASE,
 )
+#: A query that has no table, or a function in its place. That is how a program calls a function for its effect.
+_FROM: Final = re.compile(r"\bFROM\b(\s+[\w.\"`]+\s*\()?", re.IGNORECASE)
+_OF_POSTGRES: Final = re.compile(r"\b(?:pg_\w+|version|unnest|generate_series)\s*\(", re.IGNORECASE)
 
 
 def first_word(statement: str) -> str:
@@ -39,6 +42,12 @@ def calls_function(query: str) -> bool:
     return not all(map(_HARMLESS.fullmatch, _BEFORE_PARENTHESIS.findall(query)))
 
 
+def _only_calls(query: str) -> bool:
+    """Whether `query` calls an unknown function, and reads no table, as `SELECT transfer(1, 2)` does."""
+    code = _TEXT_OR_COMMENT.sub(" ", query)
+    return first_word(code) == "SELECT" and all(_FROM.findall(code)) and calls_function(_OF_POSTGRES.sub("(", code))
+
+
 class Traits(NamedTuple):
     """What a statement may do to its transaction."""
 
@@ -50,5 +59,5 @@ class Traits(NamedTuple):
 @functools.lru_cache(maxsize=256)
 def traits_of(script: str) -> Traits:
     """Those of `script`. A program repeats its statements, so they are remembered."""
-    writes = may_write(script)
+    writes = may_write(script) or _only_calls(script)
     return Traits(first_word(script) == "ROLLBACK", writes, writes or calls_function(script))

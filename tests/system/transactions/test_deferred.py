@@ -214,6 +214,10 @@ def test_a_write_during_the_second_check_of_a_save_stays(monkeypatch):
         ("WITH gone AS (DELETE FROM t RETURNING id) SELECT * FROM gone", True),
         ("/* select */ update t set a = 1", True),
         ("call recalculate()", True),
+        ("select transfer(1, 2)", True),
+        ("select * from bank.transfer(1, 2)", True),
+        ("select to_char(day, 'YYYY') from t", False),
+        ("select now(), pg_sleep(1)", False),
         (b"select 1", True),
     ],
 )
