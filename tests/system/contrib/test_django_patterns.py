@@ -62,3 +62,11 @@ def test_beside_a_replica_without_that_call_the_worker_matches(monkeypatch, back
 def test_a_pattern_that_is_too_long_is_refused():
     with pytest.raises(ValueError, match="at most 2048 bytes"):
         found(Node(), "*" * 3_000)
+
+
+def test_a_key_that_has_lost_its_end_is_sought_by_the_start_of_a_pattern():
+    node = Node()
+    node.set_many({f":1:{name}:{'x' * 2_000}:de": 1 for name in ("menu", "token")} | {":1:menu:1:en": 1})
+    [key] = Internals(node).matches(KeyPattern(":1:", "menu:*:de", "").of_shortened(), checks=False).unchecked
+    assert key.startswith(":1:menu:xxx")
+    assert [KeyPattern(":1:", each, "").of_shortened() for each in ("menu:*", "*:de")] == [None, None]
