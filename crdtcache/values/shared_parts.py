@@ -8,7 +8,7 @@ import functools
 import gc
 from collections import Counter, OrderedDict, defaultdict, deque
 from types import SimpleNamespace
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar, cast
 
 from crdtcache.values.libraries import is_mapped
 from crdtcache.values.records import is_record
@@ -43,9 +43,9 @@ def copy_of_data(value: T) -> T:
     """A deep copy of the containers and records in `value`. It shares all other objects, such as a connection."""
     shared: dict[int, object] = {}
     entered: set[int] = set()
-    parts: list[object] = [value]
+    parts: list[Any] = [value]
     while parts:
-        shared |= {id(part): part for part in parts if not _is_data(type(part))}
+        shared |= {id(part): part for part in parts if not _is_data(cast("type", type(part)))}
         data = {id(part): part for part in parts if id(part) not in shared and id(part) not in entered}
         entered.update(data)
         parts = gc.get_referents(*data.values())

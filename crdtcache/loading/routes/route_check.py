@@ -79,7 +79,7 @@ class RouteCheck:
         if self._is_routed or self.is_flask_view():
             self.note_route()
             fault = "it is a route or a view"
-        elif any(_is_of_a_request(type(each)) for each in arguments):
+        elif any(map(_is_of_a_request, map(type, arguments))):
             fault = "it takes a request"
         else:
             follow_frameworks()  # one may have been imported after the function

@@ -98,7 +98,7 @@ def test_each_removal_reaches_a_result(removal):
 
 
 def test_only_keep_stale_keeps_the_results_for_an_outage():
-    site = Site()
+    site = Site(stale_on=ZeroDivisionError)
     site.cards(IDS)
     site.during = lambda: 1 / 0
     site.rename(keep_stale=True)
