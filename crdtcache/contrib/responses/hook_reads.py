@@ -34,7 +34,7 @@ class _Value(bytes):
         return bytes.__getattribute__(self, attribute)
 
 
-class _Client(tuple[Any, ...]):  # noqa: SLOT001 - a tuple can have no slots
+class _WatchedClient(tuple[Any, ...]):  # noqa: SLOT001 - a tuple can have no slots
     """The address of the connection in an ASGI scope."""
 
     names: set[str]
@@ -55,7 +55,7 @@ def watch_scope(scope: MutableMapping[str, Any]) -> set[str]:
     """
     names: set[str] = set()
     if scope.get("client"):
-        client = scope["client"] = _Client(scope["client"])
+        client = scope["client"] = _WatchedClient(scope["client"])
         client.names = names
     headers = scope["headers"] = list(scope.get("headers", ()))
     for at, (raw_name, value) in enumerate(headers):
