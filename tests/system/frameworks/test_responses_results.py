@@ -240,14 +240,14 @@ def test_a_page_with_too_many_results_is_not_stored(serve, monkeypatch):
 
 
 @inside_and_before
-def test_a_function_that_calls_another_keeps_its_result_and_its_page(serve):
+def test_a_page_ends_with_the_parts_of_its_results(serve):
     shop = Shop(Node(), {"tea": 1}, tags=["prices"])
     offer = shop.cache.cached(key="offer")(lambda: shop.read())  # noqa: PLW0108
     web = serve(lambda: offer(), shop.cache)  # noqa: PLW0108
     web.get("/")
     shop.database["tea"] = 2
     shop.price.invalidate("tea")
-    assert shown(web) == (1, HIT)
+    assert [shown(web), shown(web)] == [(2, MISS), (2, HIT)]
     shop.cache.invalidate_tags("prices")
     assert shown(web) == (2, MISS)
 
