@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any
 
 from django.core.cache import caches
@@ -64,6 +65,20 @@ def has_wrong_alias() -> bool:
     except (ConfigError, ImproperlyConfigured, ImportError):
         return True
     return False
+
+
+def refuse_keys_without_tenant(first_use: FirstUse) -> None:
+    """If an alias on this node has a KEY_FUNCTION, let the node refuse functions whose keys would bypass it."""
+    refusal = ""
+    for alias in [alias for alias, params in own_aliases().items() if params.get("KEY_FUNCTION")]:
+        with suppress(ConfigError, ImproperlyConfigured, ImportError):
+            if caches[alias]._first_use is first_use:  # noqa: SLF001 - of a backend of ours, or of a bridge
+                refusal = (
+                    f"would bypass the KEY_FUNCTION of CACHES[{alias!r}], so one tenant could get the results of "
+                    "another; use cached, cached_many and invalidate_tags of crdtcache.contrib.django, with the alias= "
+                    "of a cache without KEY_FUNCTION if all tenants share the results"
+                )
+    first_use.internals.refuse_plain_functions(refusal)
 
 
 def companions_of(first_use: FirstUse) -> list[FirstUse]:

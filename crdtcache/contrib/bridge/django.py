@@ -87,6 +87,11 @@ class Bridge(BaseCache):
         """That of the crdtcache backend, so that its node starts with those of the other aliases."""
         return self._both.ours.adapter._first_use  # noqa: SLF001
 
+    @property
+    def _adapter(self) -> Any:
+        """The crdtcache backend, which alone has the results of cached functions and views."""
+        return self._both.ours.adapter
+
     def _name(self, key: str, version: int | None) -> str:
         return str(self.make_key(key, version)).removeprefix(self._prefix)
 
@@ -127,7 +132,7 @@ class Bridge(BaseCache):
         nx: bool = False,
         xx: bool = False,
     ) -> Any:
-        """Store `value` in both caches. `nx` and `xx` are those of django-redis."""
+        """Store `value` in both caches. `nx` and `xx` are those of django-redis. Redis has no tags."""
         if nx:
             return self.add(key, value, timeout, version)
         both, values = self._both, {self._name(key, version): value}

@@ -229,6 +229,8 @@ class FunctionNames:
         self._taken: dict[str, tuple[list[CodeType], list[tuple[str, Callable[[], object]]]]] = {}
         self._classes: dict[str, UnknownParts] = {}
         self.templates = Templates()
+        #: Why the node refuses each function whose keys are not `spelled_keys`, or "".
+        self.refusal = ""
         #: For a template and the code of a function, what identifies the value of each variable from outside.
         self._closures: dict[tuple[str, str, int], tuple[CodeType, dict[str, _Variable]]] = {}
 

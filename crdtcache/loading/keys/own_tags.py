@@ -110,7 +110,7 @@ class OwnTags:
             return tags
         call = (args, kwargs)
         if self.declared:
-            tags = [*tags, *self.declared(args, kwargs)]
+            tags = [*tags, *self._key_of.spelled(self.declared(args, kwargs))]
         if self._optional and self._has_options(call):
             tags = [*tags, self.of_group(call)]
         return [*tags, self.of_rows(call)] if self._key_of.has_met_rows and self._key_of.rows(call) else tags

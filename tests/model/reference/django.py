@@ -6,6 +6,7 @@ from fnmatch import fnmatchcase
 from math import inf
 from types import SimpleNamespace
 
+from crdtcache import ConfigError
 from tests.model.clock import HOUR
 from tests.model.reference.cache import Cache
 from tests.model.reference.matchers import about, listed, listing
@@ -29,14 +30,16 @@ class Django:
 
     __contains__ = has_key
 
-    def set(self, key, value, timeout=TIMEOUT, nx=False, xx=False):
+    def set(self, key, value, timeout=TIMEOUT, nx=False, xx=False, tags=()):
         if nx:
             return self.add(key, value, timeout)
         old = self._cache._present(key)
-        if old and (old.value, old.tags) == (value, set()) and self._world.may(Freedom.TOUCH_EQUAL):
+        if old and not tags and (old.value, old.tags) == (value, set()) and self._world.may(Freedom.TOUCH_EQUAL):
             self.touch(key, timeout)
             return xx or None
-        stored = self.delete(key) if timeout == 0 else bool(self._cache.set(key, value, timeout, if_present=xx))
+        stored = (
+            self.delete(key) if timeout == 0 else bool(self._cache.set(key, value, timeout, if_present=xx, tags=tags))
+        )
         return stored if xx else None
 
     def set_many(self, items, timeout=TIMEOUT):
@@ -47,7 +50,9 @@ class Django:
     def add(self, key, value, timeout=TIMEOUT):
         return not self._cache._present(key) if timeout == 0 else self._cache.add(key, value, timeout, "region")
 
-    def get_or_set(self, key, value, timeout=TIMEOUT):
+    def get_or_set(self, key, value, timeout=TIMEOUT, tags=()):
+        if tags and timeout != 0:
+            return self._cache.get_or_set(key, value, timeout, tags=tags)
         with self._world.without_lag():
             is_stored = timeout != 0 and self._cache.add(key, value, timeout)
         if is_stored:
@@ -77,7 +82,7 @@ class Django:
         return self._cache.delete_many(keys)
 
     def clear(self):
-        self._cache.clear()
+        raise ConfigError("the keys of this alias have no prefix")
 
     # ---- the methods of django-redis --------------------------------------------------------------------------------
 

@@ -1,0 +1,66 @@
+"""Tells where an alias keeps the results of functions and pages. Tests change `CACHES`, so each call asks anew."""
+
+from __future__ import annotations
+
+import logging
+from contextlib import ExitStack
+from functools import cache
+from typing import Any, Final, NamedTuple
+
+from django.core.cache.backends.base import DEFAULT_TIMEOUT
+
+from crdtcache import Node
+from crdtcache.config.private import PRIVATE
+from crdtcache.contrib._shared.first_use import FirstUse
+
+_FOR_TESTS: Final = ("LocMemCache", "DummyCache")
+_for_ever: Final = ExitStack()
+
+
+class Place(NamedTuple):
+    """The node of an alias, with its TIMEOUT and PARTITION_TTL. An alias with another backend has no `first_use`."""
+
+    first_use: FirstUse | None = None
+    ttl: float | None = None
+    partition_ms: int = 0
+
+    def node(self) -> Node[str, Any]:
+        """The node, which need not have started. For another backend, it is one that stores nothing."""
+        return _disabled_node() if self.first_use is None else self.first_use.lazy()
+
+    def defaults(self) -> dict[str, Any]:
+        """The options of `Node.cached` that follow from the alias."""
+        ttl = self.ttl if self.ttl is None or self.ttl > 0 else lambda _result: 0
+        return {"ttl": ttl, "partition_ttl": self.partition_ms / 1_000 or None} if self.first_use else {}
+
+
+def adapter_of(backend: Any) -> Any:
+    """The `CrdtCache` that `backend` is, or that it is a bridge to. None for another backend."""
+    return getattr(backend, "_adapter", None)
+
+
+def place_of(backend: Any) -> Place:
+    """The place of one of Django's `caches`."""
+    if (ours := adapter_of(backend)) is None:
+        _warn_once(type(backend).__name__)
+        return Place()
+    return Place(ours._first_use, ours._ttl(DEFAULT_TIMEOUT), ours._partition_ms)  # noqa: SLF001 - of this package
+
+
+def spell(backend: Any, text: str) -> str:
+    """The key or tag `text` after the KEY_FUNCTION, KEY_PREFIX, VERSION and NAMESPACE of `backend`."""
+    return str((adapter_of(backend) or backend).make_key(text))
+
+
+@cache
+def _warn_once(backend: str) -> None:
+    if backend not in _FOR_TESTS:
+        text = "cached functions and views run at each call, because their alias of CACHES has the backend %s"
+        logging.getLogger("crdtcache").warning(text, backend)
+
+
+@cache
+def _disabled_node() -> Node[str, Any]:
+    node: Node[str, Any] = Node(**PRIVATE, control=False)
+    _for_ever.enter_context(node.disabled())
+    return node
