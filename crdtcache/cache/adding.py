@@ -113,7 +113,9 @@ class Adder:
         proposed = self._writer.with_tag_versions(stored, expires, guards) if guards else stored
         if guards and proposed is None:
             return None
-        options = self._options(TIMEOUTS.election_s) | ({"pin": True, "confirm": "region"} if pin else {})
+        options = self._options(TIMEOUTS.election_s)
+        if pin:
+            options.update(pin=True, confirm="region")
         if not self._waiting.elect(key, Encoded(proposed, expires), None, **options):
             return None
         if key_region(key) is not None:  # only the winner may invalidate the values of the other regions

@@ -7,11 +7,11 @@ socket through netlink. Other systems do not, so there every account is admitted
 from __future__ import annotations
 
 import ipaddress
-import os
 import socket
 import struct
-import sys
 from typing import Any, Final
+
+from crdtcache.process.platforms import effective_user
 
 _SOCK_DIAG: Final = 4  # the netlink protocol
 _BY_FAMILY: Final = 20  # the type of its requests and answers
@@ -22,16 +22,20 @@ _OWNER_AT: Final = 80  # the place of the user and the inode in an answer
 def is_of_other_user(here: tuple[Any, ...], there: tuple[Any, ...]) -> bool:
     """Whether the socket at `there`, which is connected to the own one at `here`, belongs to a stranger.
 
-    The caller must have received bytes from it, because a socket has no owner before it is accepted.
+    The caller must have received bytes from it, because a socket has no owner before it is accepted. Raises
+    ConnectionResetError if the other end is closed, and so has no owner any more.
     """
-    if sys.platform != "linux" or not _ip(there).is_loopback:
+    own = effective_user()
+    if own is None or not hasattr(socket, "AF_NETLINK") or not _ip(there).is_loopback:
         return False
     try:
-        if _owner(here, there) is None:  # this kernel does not tell
-            return False
-        return _owner(there, here) not in (os.geteuid(), 0)
+        is_told = _owner(here, there) is not None
+        owner = _owner(there, here)
     except OSError:  # netlink is forbidden
         return False
+    if is_told and owner is None:
+        raise ConnectionResetError("closed by the other side")
+    return is_told and owner not in (own, 0)
 
 
 def _ip(address: tuple[Any, ...]) -> ipaddress.IPv4Address | ipaddress.IPv6Address:
@@ -41,8 +45,6 @@ def _ip(address: tuple[Any, ...]) -> ipaddress.IPv4Address | ipaddress.IPv6Addre
 
 def _owner(local: tuple[Any, ...], remote: tuple[Any, ...]) -> int | None:
     """The user of the TCP socket with these addresses. None if there is none, or its process has closed it."""
-    if sys.platform != "linux":
-        return None
     family = socket.AF_INET if _ip(local).version == 4 else socket.AF_INET6
     request = (
         struct.pack("=BBxxi", family, socket.IPPROTO_TCP, -1)  # in any state

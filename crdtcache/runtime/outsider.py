@@ -96,8 +96,10 @@ class Outsider:
         return not is_tested and (self._state.remote.exists or not self._is_of_one_machine())
 
     def _is_of_one_machine(self) -> bool:
-        """Whether the only seed is this node's own port on loopback. Such a cache ends with its last process."""
+        """Whether the only seed is this node's own port on loopback, if any. It may be the last of its cache."""
         settings = self._roles.settings
+        if not settings.peers:
+            return True
         if callable(settings.peers) or len(seeds := parse_peers(settings.peers or ())) != 1:
             return False
         is_own = seeds[0].port == DEFAULT_PORT if settings.listen == "auto" else str(seeds[0]) == settings.listen

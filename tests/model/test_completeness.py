@@ -43,7 +43,11 @@ OTHER_OPTIONS = {
     "they only form the key": "key ignore version prefix",
     "the model has them under another name": "default default_or_factory function",
 }
-OTHER_COMMANDS = {"they run other commands": "eval evalsha eval_ro evalsha_ro watch", "another database": "move"}
+OTHER_COMMANDS = {
+    "they run other commands": "eval evalsha eval_ro evalsha_ro watch",
+    "another database": "move",
+    "only some nodes accept them": "msetnx incrbyfloat",
+}
 
 
 def words(groups: dict[str, str]) -> set[str]:

@@ -12,10 +12,11 @@ import socket
 from typing import Any, Final
 
 from crdtcache.network.security.credentials import TAG_BYTES
+from crdtcache.process.platforms import effective_user
 from crdtcache.process.socket_owner import is_of_other_user
 
 _FAMILY_KEY: Final = os.urandom(32)
-_BEGAN_AS_ROOT: Final = hasattr(os, "geteuid") and os.geteuid() == 0
+_BEGAN_AS_ROOT: Final = effective_user() == 0
 
 
 def _proof(caller: tuple[Any, ...], listener: tuple[Any, ...]) -> bytes:
@@ -31,7 +32,7 @@ def _ends(sock: Any) -> tuple[tuple[Any, ...], tuple[Any, ...]] | None:
 
 def family_tag(sock: Any) -> bytes | None:
     """The tag that a caller sends if it has given up root. Raises OSError."""
-    ends = _ends(sock) if _BEGAN_AS_ROOT and os.geteuid() else None
+    ends = _ends(sock) if _BEGAN_AS_ROOT and effective_user() else None
     return None if ends is None else _proof(*ends)
 
 

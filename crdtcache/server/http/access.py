@@ -80,7 +80,10 @@ class AccessCheck:
 
 def _is_of_other_user(scope: Scope) -> bool:
     ends = scope.get("server"), scope.get("client")
-    return all(end and Address(*end).ip for end in ends) and is_of_other_user(scope["server"], scope["client"])
+    try:
+        return all(end and Address(*end).ip for end in ends) and is_of_other_user(scope["server"], scope["client"])
+    except ConnectionResetError:
+        return True
 
 
 def _refused(status: int, text: str, headers: dict[str, str] | None = None) -> Response:

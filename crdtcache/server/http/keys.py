@@ -47,7 +47,7 @@ _FILLING_S: Final = 10.0  # how long a request waits for a node that is being fi
 _DISABLED: Final = "this process has disabled its cache for now\n"
 
 
-class _Proposed(Response):
+class _Proposed(Response):  # type: ignore[misc,unused-ignore]
     """Stands for the response to a PUT of a missing key, until the region has elected its winner."""
 
     def __init__(self, has_won: Callable[[], Awaitable[bool]]) -> None:

@@ -74,9 +74,6 @@ class Redis:
             self.set(key, text)
         return "OK"
 
-    def msetnx(self, texts):
-        return 0 if self.exists(texts) else int(self.mset(texts) == "OK")
-
     def _rewrite(self, key, change) -> str:
         old = self._find(key)
         text = change(_text(old) or "")
@@ -88,12 +85,6 @@ class Redis:
 
     def setrange(self, key, start, word):
         return len(self._rewrite(key, lambda old: old[:start].ljust(start, "\0") + word + old[start + len(word) :]))
-
-    def incrbyfloat(self, key, delta):
-        try:
-            return self._rewrite(key, lambda old: str(int(old or 0) + delta))
-        except ValueError:
-            raise ResponseError("not a float") from None
 
     def incrby(self, key, delta):
         if (entry := self._cache._present(key)) and entry.tags and not self._find(key):

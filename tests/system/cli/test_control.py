@@ -428,7 +428,7 @@ def test_top_names_the_function_of_a_job_that_has_ended(run):
 
 
 def test_top_shows_the_others_while_one_node_hangs_or_ends(run, monkeypatch):
-    def answer(path, request, timeout_s=5.0):
+    def answer(path, request, timeout_s=5.0, _user=None):
         if request["do"] == "top" and str(path) == hanging:
             raise NotRunning("it does not answer")
         return ask(path, request, timeout_s)

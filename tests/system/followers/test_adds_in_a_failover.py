@@ -18,12 +18,15 @@ def hosts(n, **settings):
     return Simulation(lambda cache: cache, n, one_copy_per_host="process", path="data", **settings)
 
 
+CODE = "__lock__:code"  # a lock competes for it too
+
+
 def redeem(cache, timeout=2.0):
-    return cache.add("code", True, ttl="10m", confirm="region", timeout=timeout)
+    return cache.add(CODE, True, ttl="10m", confirm="region", timeout=timeout)
 
 
 async def aredeem(cache):
-    return await cache.aadd("code", True, ttl="10m", confirm="region")
+    return await cache.aadd(CODE, True, ttl="10m", confirm="region")
 
 
 def try_lock(cache):

@@ -40,13 +40,14 @@ def request(app, path, method="GET", body=b"", *headers):
 @pytest.mark.parametrize("maxsize", [100_000, 4])
 def test_each_recorded_command_gets_the_answer_of_redis(maxsize):
     with led(resp=ANY, maxsize=maxsize) as (_, follower), Peer(port_of(follower)) as peer:
-        is_comparable = True
         for line, answer in recorded():
             found = shown(peer, line)
-            # After a command that a follower refuses, the keys differ until the next flush.
-            is_refused = "cannot elect a winner" in found or "INCRBYFLOAT would lose" in found
-            is_comparable = (is_comparable or line.upper().startswith("FLUSHALL")) and not is_refused
-            assert found == answer or not is_comparable, line
+            if "cannot elect a winner" in found and line.startswith("MSETNX"):
+                shown(peer, line.replace("MSETNX", "MSET"))
+            elif "INCRBYFLOAT would lose" not in found:
+                assert found == answer, line
+            elif answer.startswith("b'"):  # the later commands expect the sum
+                peer.ask("SET", line.split()[1], answer[2:-1], "KEEPTTL")
 
 
 def test_commands_know_keys_that_only_the_upstream_has():

@@ -114,7 +114,7 @@ def test_a_command_of_root_warns_of_the_service_of_another_user(host, is_running
     program = (
         "import crdtcache, crdtcache.network.connecting.tcp_sockets as sockets\n"
         f"sockets.DEFAULT_PORT = {port}\n"
-        "crdtcache.Node.from_env().start().clear()"
+        "crdtcache.Node().start().clear()"
     )
     with socket.create_server(("127.0.0.1", port if is_running else 0)):
         done = subprocess.run([sys.executable, "-c", program], env={"TMPDIR": host}, capture_output=True, check=True)

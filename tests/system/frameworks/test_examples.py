@@ -173,6 +173,8 @@ USED = {  # page, a part of the example -> code that uses it; a peer has "known"
         CACHES["default"]["LOCATION"] = CACHES["default"]["LOCATION"].replace("10.0.0.", "127.0.0.")
         CACHES["default"]["OPTIONS"]["listen"] = "127.0.0.1:0"
         CACHES["default"]["READY_TIMEOUT"] = 0
+        import tempfile
+        CACHES["default"]["OPTIONS"]["path"] = tempfile.mkdtemp()  # no peer answers, so only a disk gets its write
         settings.configure(CACHES=CACHES)
         from django.core.cache import cache
         cache.set("a", [1])

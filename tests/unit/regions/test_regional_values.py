@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from crdtcache import MISSING, ConfigError, Node
+from crdtcache import MISSING, ConfigError, EncodeError, Node
 from crdtcache.core.entry import VALUE
 from crdtcache.core.value_bytes import announced
 from crdtcache.node import assembly_of
@@ -293,7 +293,7 @@ ORDINARY_WRITES = {
     "text": lambda cache: cache.set("cart:ada", "book"),
     "list": lambda cache: cache.__setitem__("cart:ada", ["book"]),
     "many": lambda cache: cache.update({("cart", 42): "book"}),
-    "load": lambda cache: cache.get_or_set("cart:ada", lambda: "book"),
+    "add": lambda cache: cache.add("cart:ada", "book"),
     "namespace": lambda cache: cache.namespace("cart").set("ada", "book"),
 }
 
@@ -303,7 +303,7 @@ def test_an_ordinary_write_below_a_regional_namespace_is_refused(cache, write):
     cache.namespace("cart", regional=True).set("bob", "pen")
     for number in range(200):  # enough for the native writes to begin
         cache[f"carts:{number}"] = "on"
-    with pytest.raises(ConfigError, match="regional namespace 'cart'") as refusal:
+    with pytest.raises(EncodeError, match="regional namespace 'cart'") as refusal:
         ORDINARY_WRITES[write](cache)
     assert "ada" not in str(refusal.value)
     assert "cart:ada" not in cache
