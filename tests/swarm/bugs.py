@@ -40,7 +40,8 @@ def _delete_the_lock(entry, grant):
 
 
 def _delete_known_keys(adapter, beginning):
-    adapter._delete_found(beginning, bool)
+    node = adapter._first_use.node()
+    node.delete_many([key for key in list(node) if str(key).startswith(beginning)])
 
 
 def _store_a_session_anew(adapter, key, session, ttl, **_):

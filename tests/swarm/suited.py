@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from math import inf
 
 from tests.swarm.plan import Fault, Plan, Request
 
@@ -27,7 +28,17 @@ def outlives_a_lock(plan: Plan) -> bool:
 
 
 def clears_by_django(plan: Plan) -> bool:
-    return _calls(plan, "clear", "django")
+    """Whether a clear overtakes the first load after the clear before it, and a read follows before the next one."""
+    steps = [step for step in plan.steps if isinstance(step, Request) and step.key == "django-row" and step.at >= 0]
+    clears = [0, *sorted(step.at for step in steps if step.name == "clear"), inf]
+    loads = [(step.at, step.at + step.args[2]) for step in steps if step.name == "load"]
+    for before, clear, after in zip(clears, clears[1:], clears[2:], strict=False):
+        ends = [end for start, end in loads if before + 0.1 < start < clear]
+        if ends and min(ends) > clear + 0.1:
+            later = [(start, end) for start, end in loads if clear < start < after]
+            if later and all(end > min(ends) for _, end in later) and max(later)[0] > min(ends) + 0.3:
+                return True
+    return False
 
 
 def saves_and_logs_out(entry_point: str) -> Callable[[Plan], bool]:

@@ -44,6 +44,7 @@ HINTS = {
     "set-undoes-delete": 175,
     "result-outlives-its-part": 220,
     "release-frees-successor": 139,
+    "load-survives-clear": 588,
     "flask-stores-ended-session": 347,
     "django-log-out-leaves-tag": 684,
     "dogpile-stores-invalidated-load": 3,
