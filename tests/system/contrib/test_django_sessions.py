@@ -183,12 +183,12 @@ def test_only_the_first_log_in_waits_long_for_a_process_that_does_not_answer():
     )
 
 
-def test_a_log_in_waits_for_nobody_if_all_other_processes_are_down():
-    script("""
+def test_a_log_in_waits_for_nobody_if_all_other_processes_are_down(tmp_path):
+    script(f"""
         from django.conf import settings
-        url = "crdtcache://127.0.0.1:9/shop?listen=127.0.0.1:0"
-        backend = {"BACKEND": "crdtcache.contrib.django.CrdtCache", "LOCATION": url, "READY_TIMEOUT": 0}
-        settings.configure(CACHES={"default": {**backend, "OPTIONS": {"WAIT": 100}}})  # longer than this test may take
+        url = "crdtcache://127.0.0.1:9/shop?listen=127.0.0.1:0&path={tmp_path}"
+        backend = {{"BACKEND": "crdtcache.contrib.django.CrdtCache", "LOCATION": url, "READY_TIMEOUT": 0}}
+        settings.configure(CACHES={{"default": {{**backend, "OPTIONS": {{"WAIT": 100}}}}}})  # longer than the test
         from crdtcache.contrib import django_sessions
         django_sessions.SessionStore().save()
     """)
