@@ -13,6 +13,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from functools import partial
+from itertools import product
 from typing import NamedTuple
 
 import pytest
@@ -28,6 +29,7 @@ from crdtcache.core.wire import replica_calls
 from crdtcache.node import assembly_of
 from crdtcache.testing import LocalCluster
 from tests.pages import rows
+from tests.unit.loading.test_fills import elsewhere, request
 from tests.waiting import LIMIT_S, eventually
 
 PARTITION_TTL_S = 0.05
@@ -35,11 +37,11 @@ VALUES = {"wait_for": "all", "partition_ttl": PARTITION_TTL_S}
 
 
 class Client(NamedTuple):
-    """One key behind an entry point. `call` names the method by which `load` runs a function on a miss."""
+    """One key behind an entry point. `fill` does what `load` does, but by `get` and `set`."""
 
     load: Callable[[Callable[[], str]], str]
     delete: Callable[[], object]
-    call: str = ""
+    fill: Callable[[Callable[[], str]], str] | None = None
 
 
 def get_then_set(get, store, function):
@@ -48,8 +50,12 @@ def get_then_set(get, store, function):
     return value
 
 
+def filling(cache, key):
+    return partial(get_then_set, partial(cache.get, key), partial(cache.set, key))
+
+
 def of_node(node, key, _options):
-    return Client(partial(node.get_or_set, key), partial(node.delete, key), "get_or_set")
+    return Client(partial(node.get_or_set, key), partial(node.delete, key), filling(node, key))
 
 
 def of_namespace(node, key, options):
@@ -69,7 +75,7 @@ def django_cache(node, options):
 
 def of_django(node, key, options):
     cache = django_cache(node, options)
-    return Client(partial(cache.get_or_set, key), partial(cache.delete, key), "get_or_set")
+    return Client(partial(cache.get_or_set, key), partial(cache.delete, key), filling(cache, key))
 
 
 def of_async_django(node, key, options):
@@ -78,7 +84,7 @@ def of_async_django(node, key, options):
     def load(function):
         return asyncio.run(cache.aget_or_set(key, partial(in_thread, function)))
 
-    return Client(load, lambda: asyncio.run(cache.adelete(key)), "get_or_set")
+    return Client(load, lambda: asyncio.run(cache.adelete(key)))
 
 
 def in_thread(function):
@@ -93,12 +99,12 @@ def flask_cache(node, options):
 
 def of_flask(node, key, options):
     cache = flask_cache(node, options)
-    return Client(partial(get_then_set, partial(cache.get, key), partial(cache.set, key)), partial(cache.delete, key))
+    return Client(filling(cache, key), partial(cache.delete, key))
 
 
 def of_dogpile(node, key, options):
     region = make_region().configure("crdtcache", 600, {"node": node, "wait": LIMIT_S, **options})
-    return Client(partial(region.get_or_create, key), partial(region.delete, key), "get_or_create")
+    return Client(partial(region.get_or_create, key), partial(region.delete, key), filling(region, key))
 
 
 def of_oslo(node, key, options):
@@ -106,7 +112,7 @@ def of_oslo(node, key, options):
     arguments = {**for_memcached, "node": node, "wait": LIMIT_S, **options}
     config = {f"arguments.{name}": value for name, value in arguments.items()}
     region = make_region().configure_from_config({"backend": "crdtcache", "expiration_time": 600, **config}, "")
-    return Client(partial(region.get_or_create, key), partial(region.delete, key), "get_or_create")
+    return Client(partial(region.get_or_create, key), partial(region.delete, key), filling(region, key))
 
 
 def of_redis(node, key, _options):
@@ -193,17 +199,17 @@ def beats_a_write_beyond_a_partition(site):
 
 def beats_a_running_load(site):
     """The invalidation reaches the loading node before the load ends, or after it."""
-    assert site.here.call == ("" if site.cell in ("yes", "no") else site.cell)
 
     def load(*, arrives):
         site.cluster.latency(0.05, "eu", "us")
-        site.far.delete()
+        elsewhere(site.far.delete)
         if arrives:
             site.settle()
         return "granted"
 
-    for arrives in (True, False):
-        assert site.here.load(partial(load, arrives=arrives)) == "granted"
+    for way, arrives in product(filter(None, (site.here.load, site.here.fill)), (True, False)):
+        with request():
+            assert way(partial(load, arrives=arrives)) == "granted"
         site.settle()
         if not site.is_revoked():
             return False
