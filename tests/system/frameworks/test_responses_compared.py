@@ -71,7 +71,8 @@ class Site:
         self.visits += 1
         asked.set(request)
         self.offer = self.price("offer")  # as a hook loads the settings
-        return self.banned not in request.headers.values()
+        # By name, because a hook that reads all headers makes the id of the request count for a route that uses `g`.
+        return self.banned not in [request.headers.get(name, "") for name in ("authorization", "x-user")]
 
     def page(self, user):
         request = asked.get()
