@@ -53,8 +53,11 @@ class Adder:
         self._waiting = waiting
 
     def needs_election(self) -> bool:
-        """Whether such a call must ask the region. One in a finalizer cannot, and is postponed as any write."""
-        return self._waiting.has_rivals() and not self._state.interrupts()
+        """Whether such a call must ask the region. One in a finalizer cannot, and is postponed as any write.
+
+        A node that was never started is a cache of this process alone, which a program may fill before the start.
+        """
+        return self._waiting.has_rivals() and not self._state.interrupts() and self._waiting.has_begun()
 
     def is_simple(self, key: Any) -> bool:
         """Whether `add` and `aadd` can serve a plain call for `key`. Otherwise it is a `set(if_absent=True)`."""
@@ -63,7 +66,7 @@ class Adder:
     def add(self, key: Any, value: object, ttl: Seconds | Default | None, timeout_s: float, **kind: Any) -> bool:
         """Run the election of `Node.add`. `kind` has its `confirm` and `counter`."""
         options = self._options(timeout_s, **kind)
-        if options["confirm"] is not None or (self._waiting.has_rivals() and not self._state.can_wait()):
+        if options["confirm"] is not None or (self.needs_election() and not self._state.can_wait()):
             refuse_loop("add(), which waits for the region,", "await node.aadd(...)")
         return self._waiting.elect(key, value, ttl, **options)
 
@@ -78,7 +81,7 @@ class Adder:
                 raise ConfigError("add(confirm='all') cannot begin a counter, which adds up over all regions")
             return {"timeout_s": timeout_s, "counter": counter, "confirm": confirm}
         return {
-            "timeout_s": timeout_s if self._waiting.has_rivals() else None,
+            "timeout_s": timeout_s if self.needs_election() else None,
             "counter": counter,
             "confirm": None,
             "pin": counter,

@@ -163,11 +163,12 @@ def test_a_node_with_peers_starts_at_its_first_election(nodes, role, claim):
         assert late.running
 
 
-def test_a_node_without_peers_does_not_start_for_an_election():
+def test_neither_a_node_without_peers_nor_a_plain_add_starts():
     alone = Node()
+    with_peers = Node(["127.0.0.1:1"])
     assert enters(alone, "a")
-    assert alone.add("a", 1)
-    assert not alone.running
+    assert with_peers.add("a", 1)
+    assert (alone.running, with_peers.running) == (False, False)
 
 
 def test_a_node_that_cannot_start_grants_nothing():

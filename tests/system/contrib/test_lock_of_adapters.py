@@ -67,7 +67,7 @@ def test_a_token_that_is_passed_on_extends_and_releases_the_lock(node, taken, pa
         heir.do_release("job-8")
     heir.local.token = passed
     assert heir.extend(30)
-    assert node.ttl("report") == 90
+    assert node.ttl("__lock__:report") == 90
     heir.release()
     assert lock_of(node).acquire(blocking=False, token=taken)
     heir.do_release(passed)
@@ -79,10 +79,10 @@ def test_a_lock_is_renewed_until_its_thread_ends(node, fake_clock, caplog):
     with ThreadPoolExecutor(1) as holder:
         assert holder.submit(lock.acquire).result()
         fake_clock.tick(0.05)
-        eventually(lambda: node.ttl("report") > 0.08)
+        eventually(lambda: node.ttl("__lock__:report") > 0.08)
     eventually(lambda: "no longer renewed" in caplog.text)
 
 
 def test_the_error_of_the_block_goes_before_that_of_a_lost_lock(node):
     with pytest.raises(ZeroDivisionError), lock_of(node):
-        divmod(node.delete("report"), 0)
+        divmod(node.delete("__lock__:report"), 0)
