@@ -16,7 +16,7 @@ from typing import Any
 log = logging.getLogger("crdtcache")
 
 
-class _Finder:
+class _FollowingFinder:
     """Finds the module `name` as Python would, and has its import end with `follow`."""
 
     def __init__(self, name: str, follow: Callable[[], object]) -> None:
@@ -33,7 +33,7 @@ class _Finder:
         finally:
             self._is_searching = False
         if spec is not None and spec.loader is not None:
-            spec.loader = _Loader(spec.loader, self.follow)  # type: ignore[assignment]
+            spec.loader = _FollowingLoader(spec.loader, self.follow)  # type: ignore[assignment]
         return spec
 
     def follow(self) -> None:
@@ -44,7 +44,7 @@ class _Finder:
             log.warning("the cache cannot follow %s: %r", self._name, error)
 
 
-class _Loader:
+class _FollowingLoader:
     """Stands in for the loader of a module until that is run."""
 
     def __init__(self, loader: Any, follow: Callable[[], None]) -> None:
@@ -64,7 +64,7 @@ class _Loader:
 
 def when_imported(name: str, follow: Callable[[], object]) -> None:
     """Call `follow` as soon as the program has imported the module `name`, which may be now."""
-    finder = _Finder(name, follow)
+    finder = _FollowingFinder(name, follow)
     if sys.modules.get(name) is not None:
         finder.follow()
     else:

@@ -1,7 +1,7 @@
 """Lets the plain calls on keys follow the caller's transaction.
 
 - A delete or a clear acts at once, and again at the end. In between, other readers still see the old row, and may cache
-  it. The repeat spares what the transaction itself has stored since, and a repeated delete also spares locks and
+  it. The repeat leaves what the transaction itself has stored since, and a repeated delete also leaves locks and
   counters, which hold no rows.
 - After the transaction has written, a fill waits for the commit. Until then only the transaction itself reads it.
 
@@ -27,7 +27,7 @@ T = TypeVar("T")
 _MOST_BEFORE_A_WRITE: Final = 10_000
 
 
-class _Held:
+class _HeldFill:
     """A fill that waits for the commits of `count` transactions."""
 
     def __init__(self, fill: Fill, count: int) -> None:
@@ -46,7 +46,7 @@ class _KeyCalls:
         self.clears: dict[Hashable, Callable[[], object]] = {}
         #: The version of its last `set` of each key after a removal. Of a batch, it is that of the last write.
         self.written: dict[Key, Version] = {}
-        self.held: dict[Key, _Held] = {}
+        self.held: dict[Key, _HeldFill] = {}
 
     def steps(self, transaction: Transaction, *, committed: bool) -> list[Callable[[], object]]:
         """The changes that are due at the end of `transaction`, in their order."""
@@ -76,19 +76,19 @@ class _KeyCalls:
         version = self.written.get(own)
         return version is not None and entry[ORIGIN] == version.origin and entry[STAMP] <= version.stamp
 
-    def _is_spared(self, own: Key) -> bool:
+    def _is_left(self, own: Key) -> bool:
         cache = self._cache
         entry = cache.reader.visible(own)
         return entry is not None and (self._is_own(own, entry) or is_pinned(entry) or cache.fill_order.is_counter(own))
 
     def _repeat_deletes(self) -> None:
         cache = self._cache
-        due = [self.deleted[own] for own in cache.reader.prefetched(self.deleted) if not self._is_spared(own)]
+        due = [self.deleted[own] for own in cache.reader.prefetched(self.deleted) if not self._is_left(own)]
         if due:
             cache.writer.delete_many(due)
 
     def _repeat_clears(self) -> None:
-        """A clear spares nothing, so the transaction's own values are written again."""
+        """A clear leaves nothing, so the transaction's own values are written again."""
         if not self.clears:
             return
         reader = self._cache.reader
@@ -164,7 +164,7 @@ def hold(cache: LoaderApi, fills: Sequence[Fill]) -> bool:
     """Let `fills` wait for the commit, if the caller may have read rows that are not committed. Returns whether so."""
     writing = [each for each in current() if each.is_dirty()]
     for fill in fills if writing else ():
-        held = _Held(fill, len(writing))
+        held = _HeldFill(fill, len(writing))
         for transaction in writing:
             _calls_in(transaction, cache).held[fill.key] = held
     return bool(writing)
