@@ -106,8 +106,8 @@ class Adder:
         guards = converter.guards(key, tags)
         stored = converter.pack(value, converter.largest - (overhead(guards) if guards else 0), own)
         expires = converter.expiry(ttl, expires_at, state.wall_ms())
-        if pin and (guards or not expires):
-            raise ConfigError(f"set({key!r}, ..., pin=True) needs a ttl=, no tags= and no regional namespace")
+        if pin and (guards or not expires):  # this stores nothing: it finds the key, or refuses the pin
+            return self._writer.set(key, value, ttl, expires_at, (True, False, False), tags, pin)
         if not state.can_wait():
             refuse_loop("set(if_absent=True), which waits for the region,", "await node.aset(...)")
         if presence.age_limit.get() is not None:  # the replica knows no `partition_ttl`
