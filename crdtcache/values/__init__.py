@@ -1,7 +1,7 @@
 """Turns Python values into bytes and back, so that other processes and disks can have them.
 
 - The format: `format` encodes and decodes, and `native_format` does so in C, after its `self_checks`. `size_precheck`
-  refuses a huge value early, and `second_attempt` tells a failure from an interruption by a signal.
+  refuses a huge value early, and `depth` a deep one. `second_attempt` tells a failure from an interruption by a signal.
 - Built-in types: `value_types` has scalars such as Decimal and datetime, and `subclasses` the types that extend one.
 - The user's classes: `registry` knows them by their `class_names` and finds more in `type_hints`. `records` takes their
   objects apart, with `attributes`, `pydantic_models` and `object_graphs`. `missing_fields` handles a changed class.

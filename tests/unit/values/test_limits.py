@@ -135,8 +135,31 @@ def test_a_deep_value_is_refused_or_can_be_read(inner, depth, limit):
 def test_the_stated_depth_holds_for_each_container(each_encoder, wrap):
     value = nested(wrap, 0, 100)
     assert decode(encode(value, LIMIT)) == value
+    for depth, inner in itertools.product([101, 1_100], [0, "\ud800"]):
+        with pytest.raises(EncodeError, match="the limit is 100 levels"):
+            encode(nested(wrap, inner, depth), LIMIT)
+
+
+def test_a_value_past_the_depth_replaces_nothing_and_a_function_still_returns_it():
+    cache = Node()
+    deepest = nested(lambda inner: Report([inner]), 0, 50)
+    cache.set("thread", deepest, tags=["forum"])
     with pytest.raises(EncodeError, match="the limit is 100 levels"):
-        encode(nested(wrap, 0, 1_100), LIMIT)
+        cache.set("thread", [deepest], tags=["forum"])
+    assert cache["thread"] == deepest
+
+    @cache.cached(key="levels:{depth}")
+    def levels(depth):
+        return nested(lambda inner: [inner], 0, depth)
+
+    assert levels(100) == [levels(101)[0][0]]
+    assert "levels:100" in cache
+    assert "levels:101" not in cache
+
+
+def test_the_limit_of_depth_spares_the_arguments_of_a_function():
+    count = Node().cached(lambda tree: len(tree) + 1)
+    assert count(nested(lambda inner: [inner], 0, 150)) == 2
 
 
 def test_nested_sets_are_packed_in_linear_time():
