@@ -131,7 +131,7 @@ extension = flask_caching.Cache(app, config=config)
 load = extension.memoize()(lambda: 1)
 with app.app_context():
     load()
-    extension.cache._wait = lambda skips: effects.append("waited")
+    extension.cache._wait = lambda: effects.append("waited")
     extension.delete_memoized(load)
 print(*effects)
 """
