@@ -100,11 +100,11 @@ class _OnAlias(Cached[Any, Any]):
         return FinalKey(key) if isinstance(key, str) else key
 
 
-class _AsyncOnAlias(_OnAlias, AsyncCached[Any, Any]):  # type: ignore[misc]
+class _AsyncOnAlias(_OnAlias, AsyncCached[Any, Any]):
     pass
 
 
-class _ManyOnAlias(_OnAlias, CachedMany[Any, Any]):  # type: ignore[misc]
+class _ManyOnAlias(_OnAlias, CachedMany[Any, Any]):
     pass
 
 

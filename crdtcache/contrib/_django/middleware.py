@@ -17,6 +17,8 @@ from crdtcache.contrib._shared.body_end import BodyEnd
 from crdtcache.contrib._shared.probe_answer import PATH, UNCONFIRMED, OwnResponse, answer
 from crdtcache.contrib._shared.request_writes import Nodes, Writes
 from crdtcache.contrib._shared.served_nodes import all_nodes, nodes_of_framework
+from crdtcache.process import request_scope
+from crdtcache.process.request_start import RequestStart
 from crdtcache.timeouts import WAIT_S
 
 
@@ -28,6 +30,7 @@ class ReadYourWritesMiddleware:
     def __init__(self, get_response: Callable[[Any], Any]) -> None:
         self._get_response = get_response
         self._nodes: Nodes = nodes_of_framework
+        self._has_views = False
         self._is_async = iscoroutinefunction(get_response)
         if self._is_async:
             markcoroutinefunction(self)
@@ -60,6 +63,13 @@ class ReadYourWritesMiddleware:
         return _with_waits(response, writes)
 
     def _writes_of(self, request: Any) -> Writes:
+        if not self._has_views:
+            # Only their import tells whether the site caches pages, which end with what other middleware has read.
+            _import_views()
+            self._has_views = True
+        if request_scope.RequestScope.notes_results and (scope := request_scope.current()) and scope.results is None:
+            scope.results = {}
+            scope.start = RequestStart()
         environ_or_scope = getattr(request, "environ", None) or getattr(request, "scope", {})
         return Writes(environ_or_scope, self._nodes, WAIT_S)
 
@@ -97,10 +107,14 @@ def _for_django(response: OwnResponse) -> Any:
     return HttpResponse(response.body, status=response.status.value, headers=dict(response.headers))
 
 
+def _import_views() -> None:
+    if settings.configured and getattr(settings, "ROOT_URLCONF", None):
+        _ = get_resolver().urlconf_module
+
+
 def _probe(request: Any) -> Any:
     # Django imports the views at its first request, and their modules may make a node. No request precedes the probe.
-    if getattr(settings, "ROOT_URLCONF", None):
-        _ = get_resolver().url_patterns
+    _import_views()
     response = _for_django(answer(None, all_nodes))
     # Django logs each response once. As an error, the 503 of a starting host would be mailed to the ADMINS.
     log_response("%s: %s", response.reason_phrase, PATH, response=response, request=request, level="debug")

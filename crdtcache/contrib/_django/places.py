@@ -7,7 +7,10 @@ from contextlib import ExitStack
 from functools import cache
 from typing import Any, Final, NamedTuple
 
-from django.core.cache.backends.base import DEFAULT_TIMEOUT
+from django.conf import settings
+from django.core.cache import caches
+from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
+from django.utils.connection import ConnectionProxy
 
 from crdtcache import Node
 from crdtcache.config.private import PRIVATE
@@ -37,6 +40,15 @@ class Place(NamedTuple):
 def adapter_of(backend: Any) -> Any:
     """The `CrdtCache` that `backend` is, or that it is a bridge to. None for another backend."""
     return getattr(backend, "_adapter", None)
+
+
+def is_of_django(given: object) -> bool:
+    """Whether `given` is one of Django's caches, or the node of one that is in use."""
+    if isinstance(given, ConnectionProxy | BaseCache):
+        return True
+    backends = caches.all(initialized_only=True) if settings.configured else []
+    first_uses = [vars(adapter_of(each) or each).get("_first_use") for each in backends]
+    return any(each.lazy() is given for each in first_uses if each is not None)
 
 
 def place_of(backend: Any) -> Place:

@@ -1,4 +1,4 @@
-"""Caches the rendered answer of a route: `cached_response` for FastAPI, and `cached_view` for Flask.
+"""Caches the rendered answer of a route: `cached_response` for FastAPI, and `cached_view` for Flask and Django.
 
     @app.get("/teams/{team}")
     @cached_response(cache, ttl="1m", tags=["team:{team}"])
@@ -15,12 +15,14 @@ Here middleware, dependencies and hooks also run before a hit, and nothing that 
     fastapi_rendering, fastapi_apps,
     fastapi_declarations
     flask_views, flask_visits               fit them to Flask
+    django_views, django_visits             fit them to Django
 
 `loading.functions.shown_results` ends a page together with the cached results that it shows.
 """
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Unpack
 
@@ -34,6 +36,7 @@ from crdtcache.contrib.responses.options import Options, check_options
 from crdtcache.errors import ConfigError
 
 if TYPE_CHECKING:
+    from django.core.cache.backends.base import BaseCache
     from flask_caching import Cache
 
 __all__ = ["cached_response", "cached_view"]
@@ -67,13 +70,30 @@ def cached_response(
 
 
 def cached_view(
-    cache: Node[Any, Any] | Cache, **options: Unpack[Options]
+    cache: Node[Any, Any] | Cache | BaseCache, **options: Unpack[Options]
 ) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
-    """Decorator: as `cached_response`, for a view of Flask. Put it below `login_required` and all other checks.
+    """Decorator: as `cached_response`, for a view of Flask or Django. Put it below all checks of permissions.
 
     `cache` may also be a `Cache` of Flask-Caching. Pages then have its key prefix, and by default its timeout.
+
+    For Django, give it `django.core.cache.cache` or another of `caches`. Keys and tags then belong to the current
+    tenant, and each user, language and time zone has its own pages. It takes function views, `as_view()`, and the
+    methods `get` and `dispatch`. In a class, only the handler is cached, and tags name the request and the
+    parameters of the URL.
     """
+    check_options("cached_view", options)
+    if _is_for_django(cache):
+        from crdtcache.contrib.responses.django_views import ViewDecorator
+
+        return ViewDecorator(cache, options)
     from crdtcache.contrib.responses.flask_views import view_decorator
 
-    check_options("cached_view", options)
     return view_decorator(cache, options)
+
+
+def _is_for_django(cache: object) -> bool:
+    if "django.core.cache" not in sys.modules:
+        return False
+    from crdtcache.contrib._django.places import is_of_django
+
+    return is_of_django(cache) or (isinstance(cache, Node) and "flask" not in sys.modules)

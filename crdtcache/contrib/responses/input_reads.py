@@ -46,7 +46,8 @@ class InputReads:
     def watching(self) -> Iterator[None]:
         """Note the reads in this block."""
         request = self._request
-        _ = request.cookies  # parsing them reads the whole header
+        if hasattr(type(request), "cookies"):
+            _ = request.cookies  # parsing them reads the whole header
         reads = RequestReads(request)
         with (
             _watched(request, self._source, self._note_source, _OPERATORS),  # `if request:` takes its length

@@ -23,14 +23,26 @@ from crdtcache.contrib.responses.request_keys import RequestKey, argument_item
 from crdtcache.contrib.responses.visits import STREAMS, Visit
 from crdtcache.errors import EncodeError
 from crdtcache.loading.functions.shown_results import ShownResults
+from crdtcache.loading.keys.call_keys import explicit_key
+from crdtcache.loading.keys.spelled_keys import Spell, SpelledKey
 from crdtcache.values.second_attempt import unless_failing
 
 
 class PageCache:
-    """The stored pages of one `route` on the node `cache`. `defaults` are those of `Node.cached` for this node."""
+    """The stored pages of one `route` on the node `cache`. `defaults` are those of `Node.cached` for this node.
+
+    `spell` adds a framework's prefix or tenant to each key and tag.
+    """
 
     def __init__(
-        self, cache: Node[Any, Any], route: RouteOptions, *, is_async: bool, prefix: str = "response", **defaults: Any
+        self,
+        cache: Node[Any, Any],
+        route: RouteOptions,
+        *,
+        is_async: bool,
+        prefix: str = "response",
+        spell: Spell | None = None,
+        **defaults: Any,
     ) -> None:
         self._route = route
         self._name = route.name
@@ -41,11 +53,13 @@ class PageCache:
         if route.tags_of is not None:
             options["tags"] = lambda _digest, _key, visit: self._tags(visit)
         literal = f"{prefix}:{self._name}".replace("{", "{{").replace("}", "}}")
+        loader = self._loader(is_async=is_async)
+        key: Any = f"{literal}:{{digest}}"
+        if spell is not None:
+            key = SpelledKey(loader, explicit_key(loader, key, version=options.get("version", 0)), spell)
         # No refresh runs in the background, because the sessions of dependencies end with their request.
-        cached = cache.cached(
-            key=f"{literal}:{{digest}}", ignore=["key", "visit", "self"], cache_if=bool, background=False, **options
-        )
-        self._load: Any = cached(self._loader(is_async=is_async))
+        cached = cache.cached(key=key, ignore=["key", "visit", "self"], cache_if=bool, background=False, **options)
+        self._load: Any = cached(loader)
         self._shown = ShownResults(self._load)
 
     def warn_once(self, case: str, text: str) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ssl
 from collections.abc import Callable, Collection, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import Any, Final
@@ -22,6 +23,17 @@ STREAMS: Final = "streams its body"
 _HEADER_OF: Final = {"cookies": "cookie", "authorization": "authorization"}
 #: What an authenticating middleware leaves in a request. Any credential may be behind it.
 _FROM_ANY_CREDENTIAL: Final = frozenset({"user", "auth"})
+_OF_CERTIFICATE: Final = tuple(
+    f"SSL_CLIENT_{name}" for name in ("CERT", "S_DN", "S_DN_CN", "I_DN", "M_SERIAL", "VERIFY", "FINGERPRINT")
+)
+
+
+def client_certificate(environ: dict[str, Any]) -> list[object]:
+    """What the server tells of the client's certificate. gunicorn gives only its socket."""
+    parts = [environ[name] for name in _OF_CERTIFICATE if name in environ]
+    if isinstance(connection := environ.get("gunicorn.socket"), ssl.SSLSocket):
+        parts.append(connection.getpeercert(binary_form=True))
+    return parts
 
 
 class Visit:

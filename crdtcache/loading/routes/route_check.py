@@ -34,7 +34,7 @@ _OF_A_REQUEST: Final = frozenset(
 )
 _INSTEAD: Final = (
     "so its key could not tell the users apart; cache the function that loads its data, or the whole page by "
-    "cached_response (FastAPI) or cached_view (Flask) of crdtcache.contrib.responses, or by cache_page (Django)"
+    "cached_response (FastAPI) or cached_view (Flask, Django) of crdtcache.contrib.responses"
 )
 
 #: The modules of the frameworks that report their requests.

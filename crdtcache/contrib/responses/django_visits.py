@@ -1,0 +1,243 @@
+"""One request to a view of Django: its key, the page from its response, and the response from a page.
+
+Decision: the key holds `request.user`, although loading it may cost a query. A new password or a deactivation logs a
+user out without changing their session.
+
+Decision: a `Response` of Django REST framework is stored as its data, because its view still has to finalize it.
+"""
+
+from __future__ import annotations
+
+import functools
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any, Final
+
+from asgiref.sync import sync_to_async
+from django.conf import settings
+from django.contrib.messages import get_messages
+from django.core.cache import caches
+from django.core.exceptions import BadRequest, PermissionDenied, SuspiciousOperation
+from django.http import Http404, HttpRequest, HttpResponse
+from django.template.response import SimpleTemplateResponse
+from django.utils import timezone, translation
+from django.utils.module_loading import import_string
+
+from crdtcache.contrib.responses.input_reads import InputReads
+from crdtcache.contrib.responses.known_names import is_credential_header
+from crdtcache.contrib.responses.pages import ASK_EACH_TIME, Page
+from crdtcache.contrib.responses.request_keys import Headers, RequestKey
+from crdtcache.contrib.responses.visits import READS_SESSION, Visit, client_certificate
+from crdtcache.loading.routes.request_reads import reads_of, stop_counting
+from crdtcache.loading.routes.side_effects import State
+
+_CSRF: Final = "CSRF_COOKIE"
+_OF_A_USER: Final = ("pk", "id", "username", "is_active", "is_staff", "is_superuser")
+#: The attributes of a request that tell its visitor.
+_OF_VISITOR: Final = frozenset({"session", "user", "auser", "auth", "state", _CSRF})
+#: The attributes that Django and its own middleware give to a request. The key covers them.
+_OF_A_REQUEST: Final = frozenset(
+    {
+        *("environ", "scope", "META", "GET", "POST", "COOKIES", "headers", "method", "path", "path_info", "urlconf"),
+        *("script_name", "content_type", "content_params", "resolver_match", "current_app", "accepted_types"),
+        *("session", "user", "auser", "auth", "site", "LANGUAGE_CODE", "csrf_processing_done"),
+    }
+)
+#: The usual attributes of a response. A hit would lack any other, such as `xframe_options_exempt`.
+_OF_A_RESPONSE: Final = frozenset(
+    {
+        *("headers", "cookies", "status_code", "closed", "text", "template_name", "context_data", "using"),
+        *("_charset", "_container", "_handler_class", "_reason_phrase", "_resource_closers"),
+        *("_is_rendered", "_post_render_callbacks", "_request", "data", "exception", "content_type"),
+    }
+)
+
+
+def django_request(request: Any) -> Any:
+    """The `HttpRequest` that `request` is, or that it wraps for Django REST framework. Else None."""
+    if isinstance(request, HttpRequest):
+        return request
+    is_wrapper = isinstance(request, _of_rest_framework("request", "Request"))
+    return request._request if is_wrapper else None  # noqa: SLF001 - public, by that framework's manual
+
+
+def _of_rest_framework(module: str, name: str) -> Any:
+    """A class for `isinstance`. If the site has not imported it, nothing is an instance."""
+    return getattr(sys.modules.get(f"rest_framework.{module}"), name, ())
+
+
+class _Reads(InputReads):
+    """Django has the inputs twice, in `META` and in its environ or scope. `given` is the view's own request."""
+
+    def __init__(self, request: Any, given: Any) -> None:
+        super().__init__(request, source="META", cookies="COOKIES")
+        self._given = given
+
+    @contextmanager
+    def watching(self) -> Iterator[None]:
+        request, given = self._request, self._given
+        present = {*vars(request)}
+        added = {name for name in present - _OF_A_REQUEST if not name.startswith("_")}
+        raw = InputReads(request, source=min(present & {"environ", "scope"}, default="META"), cookies="COOKIES")
+        of_given = reads_of(given)
+        try:
+            with super().watching(), raw.watching():
+                yield
+        finally:
+            self.names |= raw.names
+            self.attributes |= raw.attributes | of_given.keys()
+            stop_counting(given)
+            stop_counting(request)
+        if "COOKIES" in self.attributes:
+            self.attributes.add("cookies")
+        if self.attributes & added:  # a middleware may have taken it from the address, or from the session
+            self._note_unknown_entry("")
+
+    def _note_source(self, key: str | None) -> None:
+        if key is not None and key.startswith(_CSRF):
+            self.attributes.add(_CSRF)
+        else:
+            super()._note_source(key)
+
+
+class DjangoVisit(Visit):
+    """A request to a view. Its first argument is the request, or the wrapper of Django REST framework."""
+
+    #: What the view has returned to this request.
+    _response: Any = None
+
+    def key(self, headers: Headers, arguments: list[tuple[str, object]]) -> RequestKey | None:
+        """The key of the page; None if the visitor has messages, which are shown only once. It may make queries."""
+        request, rule = self.request, self.rule
+        if len(get_messages(request)):
+            return None
+        self.session_cookie = settings.SESSION_COOKIE_NAME
+        meta = request.META
+        site = (request.scheme, request.get_host(), caches["default"].make_key(""), str(vars(request).get("urlconf")))
+        version = ascii(vars(self.args[0]).get("version"))
+        target = (request.method, *site, request.path, *_locale(), version)
+        visitor: list[object] = [meta.get("REMOTE_USER"), client_certificate(meta)]
+        if not rule.ignores_session(self.session_cookie):
+            visitor += [self._session(), meta.get(_CSRF)]
+            if not any(is_credential_header(name.lower()) for name in rule.ignore):
+                user = getattr(self.args[0], "user", None)
+                visitor += [user.__class__.__name__, *(getattr(user, name, None) for name in _OF_A_USER)]
+        held, left_out = rule.headers(headers, meta.get("REMOTE_ADDR") or "", self.session_cookie)
+        query = rule.query(meta.get("QUERY_STRING", "").encode(errors="surrogatepass"))
+        return RequestKey(target, query, held, arguments, ascii(visitor), left_out)
+
+    def _session(self) -> list[str]:
+        return sorted(map(ascii, getattr(self.request, "session", {}).items()))
+
+    def state(self) -> State:
+        """The session, the CSRF secret, the messages, the language and the time zone."""
+        request = self.request
+        content = None if self.rule.ignores_session(self.session_cookie) else self._session()
+        return {
+            "changes the session": (content, getattr(getattr(request, "session", None), "modified", None)),
+            "gives a new visitor their CSRF cookie": request.META.get(_CSRF),
+            "adds a message": len(get_messages(request)),
+            "activates a language or a time zone": _locale(),
+        }
+
+    def is_refusal(self, error: Exception) -> bool:
+        """Whether Django, or Django REST framework, answers `error` with a status below 500."""
+        if isinstance(error, _of_rest_framework("exceptions", "APIException")):
+            return getattr(error, "status_code", 500) < 500
+        return isinstance(error, Http404 | PermissionDenied | BadRequest | SuspiciousOperation)
+
+    def input_reads(self) -> InputReads:
+        """Watch `META` and what it was made from."""
+        return _Reads(self.request, self.args[0])
+
+    def has_used_hooks(self, _reads: InputReads) -> bool:
+        """False, because the reads of middleware are not watched."""
+        return False
+
+    @contextmanager
+    def watching_session(self, reads: InputReads) -> Iterator[None]:
+        """Watch the session, the user, the CSRF token, and all that middleware has added to the request."""
+        yield
+        if reads.attributes & _OF_VISITOR:
+            self.obstacle = READS_SESSION
+
+    def take(self, result: Any) -> None:
+        """Render the template of the response, if it has one."""
+        self._response = result
+        self.status = getattr(result, "status_code", 200)
+        if not hasattr(result, "status_code"):
+            self.obstacle = f"returns a {type(result).__name__}; put cached_view above what makes a response of that"
+        elif isinstance(result, _of_rest_framework("response", "Response")) and not result.is_rendered:
+            data = [result.data, result.template_name, result.content_type]
+            self.page = self._page_of(result, data)._replace(is_rendered=False)
+        elif _is_unrendered(result) and (middleware := _template_middleware(*settings.MIDDLEWARE or ())):
+            self.obstacle = f"returns a TemplateResponse, which {middleware} may still change; return render(...)"
+        elif not result.streaming:
+            self._response = response = result.render() if _is_unrendered(result) else result
+            self.status = response.status_code
+            self.page = self._page_of(response, response.content)
+
+    async def atake(self, result: Any) -> None:
+        """As `take`. A template may make queries, so it is rendered in a thread."""
+        if _is_unrendered(result):
+            await sync_to_async(self.take)(result)
+        else:
+            self.take(result)
+
+    def _page_of(self, response: Any, body: Any) -> Page:
+        if response.cookies:
+            self.obstacle = "sets a cookie"
+        elif unknown := vars(response).keys() - _OF_A_RESPONSE:
+            self.obstacle = f"sets {min(unknown)} on its response; put the decorator that does so above cached_view"
+        return Page(response.status_code, _headers_of(response), body)
+
+    def result(self, page: Page | None) -> Any:
+        """What the view returns for `page`. Without a page, that is its own result."""
+        if page is None:
+            response = self._response
+            if hasattr(response, "status_code"):
+                for name, value in self.cache_headers():
+                    response.headers.setdefault(name, value)
+            return response
+        if page.is_rendered:
+            page = page.answering(self.request.META.get("HTTP_IF_NONE_MATCH"))
+            response = HttpResponse(page.body, status=page.status)
+        else:
+            data, template, content_type = page.body
+            kind = import_string("rest_framework.response.Response")
+            response = kind(data, page.status, template, content_type=content_type)
+            response.add_post_render_callback(self._complete)
+        _replace_headers(response, [*page.headers, *self.cache_headers()])
+        response.headers.setdefault(*ASK_EACH_TIME)
+        return response
+
+    def _complete(self, response: Any) -> None:
+        """Give a response that was stored as data its ETag, or make it a 304."""
+        if response.status_code == 200:
+            page = Page(200, _headers_of(response), response.content).completed(self.rule)
+            page = page.answering(self.request.META.get("HTTP_IF_NONE_MATCH"))
+            response.status_code = page.status
+            response.content = page.body
+            _replace_headers(response, page.headers)
+
+
+def _locale() -> tuple[str | None, str]:
+    return translation.get_language(), timezone.get_current_timezone_name()
+
+
+def _is_unrendered(response: Any) -> bool:
+    return isinstance(response, SimpleTemplateResponse) and not response.is_rendered
+
+
+@functools.cache
+def _template_middleware(*paths: str) -> str:
+    return next((path for path in paths if hasattr(import_string(path), "process_template_response")), "")
+
+
+def _headers_of(response: Any) -> Headers:
+    return [(name.lower(), value) for name, value in response.headers.items()]
+
+
+def _replace_headers(response: Any, headers: Headers) -> None:
+    response.headers = type(response.headers)(headers)

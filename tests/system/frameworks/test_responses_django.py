@@ -1,0 +1,327 @@
+"""`cached_view` on the views of Django and Django REST framework."""
+
+import pytest
+
+from tests.extras import needed
+from tests.system.contrib.support import script
+
+SITE = """
+    import asyncio, contextvars, logging, sys, tempfile, types
+    import django
+    from django.conf import settings
+    from asgiref.sync import sync_to_async
+    from django.core.cache import cache
+    from crdtcache.contrib.django import cached, invalidate_tags
+    from crdtcache.contrib.responses import cached_view
+    tenant = contextvars.ContextVar("tenant", default="acme")
+    folder = tempfile.TemporaryDirectory()
+    import atexit; atexit.register(folder.cleanup)
+    warnings = []
+    handler = logging.Handler(); handler.emit = lambda record: warnings.append(record.getMessage())
+    logging.getLogger().addHandler(handler)
+
+    def country(get_response):
+        def middleware(request):
+            request.country = request.META["REMOTE_ADDR"]
+            return get_response(request)
+        return middleware
+
+    sys.modules["urls"] = urls = types.ModuleType("urls")
+    urls.urlpatterns = []
+    settings.configure(
+        SECRET_KEY="tests only", ALLOWED_HOSTS=["*"], ROOT_URLCONF="urls", USE_TZ=True,
+        CACHES={"default": {
+            "BACKEND": "crdtcache.contrib.django.CrdtCache", "LOCATION": "crdtcache:///one?listen=none",
+            "KEY_FUNCTION": lambda key, prefix, version: f"{tenant.get()}:{key}",
+        }},
+        DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": f"{folder.name}/db"}},
+        INSTALLED_APPS=["django.contrib.auth", "django.contrib.contenttypes"],
+        SESSION_ENGINE="django.contrib.sessions.backends.signed_cookies",
+        MIDDLEWARE=[
+            "crdtcache.contrib.django.CrdtCacheMiddleware",
+            "django.contrib.sessions.middleware.SessionMiddleware",
+            "django.middleware.locale.LocaleMiddleware",
+            "django.middleware.csrf.CsrfViewMiddleware",
+            "django.contrib.auth.middleware.AuthenticationMiddleware",
+            "django.contrib.messages.middleware.MessageMiddleware",
+            "__main__.country",
+        ],
+        TEMPLATES=[{"BACKEND": "django.template.backends.django.DjangoTemplates", "OPTIONS": {"loaders": [
+            ("django.template.loaders.locmem.Loader", {"page": "{{ text }}"}),
+        ]}}],
+    )
+    django.setup()
+    from django.contrib.auth.models import User
+    from django.core.management import call_command
+    from django.http import HttpResponse, StreamingHttpResponse
+    from django.template.response import TemplateResponse
+    from django.test import AsyncClient, Client, override_settings
+    from django.urls import clear_url_caches, path
+    from django.utils.decorators import method_decorator
+    from django.views import View
+    call_command("migrate", verbosity=0)
+    runs, names = [], {"ada": "Ada", "bob": "Bob", "": "guest"}
+    page = cached_view(cache, ttl="1h", tags=["page:{n}"])
+
+    @cached(key="name:{username}")
+    def name_of(username):
+        return f"{names[username]} of {tenant.get()}"
+
+    def text(request):
+        runs.append(1)
+        return name_of(request.user.username)
+
+    def routed(view):
+        urls.urlpatterns.append(path(f"{len(urls.urlpatterns)}/<int:n>", view))
+        clear_url_caches()
+        return f"/{len(urls.urlpatterns) - 1}/7"
+
+    def browser(username):
+        client = Client(headers={"Accept": "application/json"})
+        client.force_login(User.objects.get_or_create(username=username)[0])
+        return client
+
+    def shown(client, url, **more):
+        before = len(runs)
+        answer = client.get(url, **more)
+        body = answer.content.decode().strip('"')
+        return body if answer.status_code == 200 else answer.status_code, len(runs) - before
+
+    ada, bob = browser("ada"), browser("bob")
+
+    def check(view):
+        url = routed(view)
+        names["ada"] = "Ada"
+        name_of.invalidate("ada")
+        assert [shown(ada, url), shown(ada, url)] == [("Ada of acme", 1), ("Ada of acme", 0)], (view, warnings)
+        assert shown(bob, url) == ("Bob of acme", 1)
+        tenant.set("globex")
+        assert shown(bob, url) == ("Bob of globex", 1)
+        tenant.set("acme")
+        hit = ada.get(url)
+        assert (hit["Cache-Status"], hit["Cache-Control"]) == ("crdtcache; hit", "private, no-cache")
+        assert shown(ada, url, headers={"If-None-Match": hit["ETag"]}) == (304, 0)
+        names["ada"] = "Grace"
+        name_of.invalidate("ada")
+        assert [shown(ada, url), shown(bob, url)] == [("Grace of acme", 1), ("Bob of acme", 0)]
+        invalidate_tags("page:7")
+        assert shown(bob, url) == ("Bob of acme", 1)
+        tenant.set("globex")
+        assert shown(bob, url)[1] == 0 or view.__name__ == "on_node"
+        tenant.set("acme")
+        return url
+"""
+
+
+@pytest.fixture(autouse=True)
+def _django():
+    needed("django")
+
+
+def test_each_kind_of_view_has_pages_for_each_user_and_tenant_that_end_with_their_data():
+    code = """
+    def plain(request, n):
+        return HttpResponse(text(request))
+
+    def on_node(request, n):
+        return plain(request, n)
+
+    def lazy(request, n):
+        return TemplateResponse(request, "page", {"text": lambda: text(request)})
+
+    async def later(request, n):
+        return lazy(request, n)
+
+    class Base(View):
+        def get(self, request, *args, **kwargs):
+            return lazy(request, **kwargs)
+
+    class Direct(View):
+        @page
+        def get(self, request, **kwargs):
+            return plain(request, **kwargs)
+
+    class Later(View):
+        @method_decorator(page)
+        async def get(self, request, n):
+            return await sync_to_async(plain)(request, n)
+
+    def subclass():
+        return type("Sub", (Base,), {})
+
+    for view in (
+        page(plain), page(lazy), page(later), Direct.as_view(), Later.as_view(), page(subclass().as_view()),
+        method_decorator(page, name="get")(subclass()).as_view(),
+        method_decorator(page, name="dispatch")(subclass()).as_view(),
+        cached_view(cache.node, tags=["page:{n}"])(on_node),
+    ):
+        check(view)
+    assert not warnings, warnings
+
+    url = routed(page(later))
+    async def twice():
+        return [(await AsyncClient().get(url))["Cache-Status"] for _ in range(2)]
+    assert asyncio.run(twice()) == ["crdtcache; fwd=miss", "crdtcache; hit"]
+
+    url = routed(page(plain))
+    with override_settings(CACHES={"default": {"BACKEND": "django.core.cache.backends.locmem.LocMemCache"}}):
+        assert [shown(bob, url), shown(bob, url)] == [("Bob of acme", 1)] * 2
+    """
+    script(SITE + code)
+
+
+def test_a_hit_skips_no_check_of_a_class_or_of_rest_framework():
+    needed("rest_framework")
+    code = """
+    from django.contrib.auth.mixins import UserPassesTestMixin
+    from rest_framework import decorators, permissions, serializers, viewsets
+    from rest_framework.response import Response
+    from rest_framework.views import APIView
+    banned = []
+
+    class Allowed(permissions.BasePermission):
+        def has_permission(self, request, view):
+            return not banned
+
+    class Mixed(UserPassesTestMixin, View):
+        def test_func(self):
+            return not banned
+        def get(self, request, n):
+            return HttpResponse(text(request))
+
+    class Api(APIView):
+        permission_classes = [Allowed]
+        def get(self, request, n):
+            return Response(text(request))
+
+    class Rows(viewsets.ViewSet):
+        permission_classes = [Allowed]
+        @page
+        def retrieve(self, request, n):
+            return Response(text(request))
+
+    def function(request, n):
+        return Response(text(request))
+
+    def api(function):
+        return decorators.api_view()(decorators.permission_classes([Allowed])(function))
+
+    for view in (
+        api(page(function)), page(api(function)), page(Api.as_view()), Rows.as_view({"get": "retrieve"}),
+        method_decorator(page, name="dispatch")(type("Sub", (Api,), {})).as_view(), page(Mixed.as_view()),
+    ):
+        url = check(view)
+        banned.append(1)
+        assert shown(bob, url) == (403, 0)
+        banned.clear()
+
+    class Users(serializers.ModelSerializer):
+        class Meta:
+            model, fields = User, ["username", "is_staff"]
+
+    url = routed(api(page(lambda request, n: Response(Users(User.objects.order_by("pk"), many=True).data))))
+    miss, hit = ada.get(url), ada.get(url)
+    assert hit["Cache-Status"] == "crdtcache; hit", warnings
+    assert hit.json() == hit.data == miss.json() == [{"username": each, "is_staff": False} for each in ("ada", "bob")]
+    assert hit["Content-Type"] == "application/json"
+
+    url = routed(api(cached_view(cache, ignore=["Cookie"])(function)))
+    assert [shown(ada, url)[0], shown(bob, url)[0]] == ["Grace of acme", "Bob of acme"]
+    """
+    script(SITE + code)
+
+
+def test_a_page_suits_its_visitor():
+    code = """
+    from django.contrib import messages
+    from django.middleware.csrf import get_token
+    from django.utils import translation
+    from django.views.decorators.clickjacking import xframe_options_exempt
+
+    def url_of(show, **options):
+        return routed(cached_view(cache, **options)(lambda request, n: HttpResponse(runs.append(1) or show(request))))
+
+    url = url_of(lambda request: request.user.username)
+    assert shown(bob, url) == ("bob", 1)
+    User.objects.filter(username="bob").update(is_active=False)
+    assert shown(bob, url) == ("", 1)
+
+    url = url_of(lambda request: translation.get_language(), vary=[])
+    assert [shown(ada, url, headers={"Accept-Language": each}) for each in ("de", "fr", "de")] == [
+        ("de", 1), ("fr", 1), ("de", 0)
+    ]
+    for show in lambda request: request.country, lambda request: request.environ["REMOTE_ADDR"]:
+        url = url_of(show)
+        assert [shown(ada, url, REMOTE_ADDR=each) for each in "121"] == [("1", 1), ("2", 1), ("1", 0)], warnings
+
+    target = routed(lambda request, n: HttpResponse())
+    for options, runs_of_third in ({}, 0), ({"ignore": ["Cookie"]}, 1), ({"ignore": ["csrftoken"]}, 0):
+        url = url_of(get_token, **options)
+        for visitor in Client(enforce_csrf_checks=True), Client(enforce_csrf_checks=True):
+            pages = [shown(visitor, url) for _ in range(3)]
+            assert [count for _, count in pages] == [1, 1, runs_of_third], (options, pages, warnings)
+            assert {visitor.post(target, {"csrfmiddlewaretoken": token}).status_code for token, _ in pages} == {200}
+
+    url = url_of(lambda request: "".join(map(str, messages.get_messages(request))))
+    tell = routed(lambda request, n: messages.info(request, "saved") or HttpResponse())
+    for _ in range(2):
+        ada.get(tell)
+        assert [shown(ada, url)[0], shown(ada, url)[0]] == ["saved", ""]
+
+    guest = Client(headers={"Accept": "application/json"})
+    url = url_of(lambda request: "for all", ignore=["Cookie"])
+    assert [shown(ada, url), shown(guest, url)] == [("for all", 1), ("for all", 0)]
+    url = url_of(lambda request: request.user.username, ignore=["session"])
+    assert [shown(ada, url), shown(guest, url)] == [("ada", 1), ("", 1)]
+
+    url = url_of(lambda request: len(request.COOKIES.get("sessionid", "")) > 0, ignore=["Cookie"])
+    assert [shown(ada, url), shown(guest, url)] == [("True", 1), ("False", 1)]
+
+    def with_cookie(request, n):
+        response = HttpResponse()
+        response.set_cookie("seen", "1")
+        return response
+
+    for view in (
+        with_cookie, xframe_options_exempt(lambda request, n: HttpResponse()),
+        lambda request, n: request.session.update({"seen": 1}) or HttpResponse(),
+        lambda request, n: messages.info(request, "hello") or HttpResponse(),
+        lambda request, n: StreamingHttpResponse(["a"]), lambda request, n: HttpResponse(status=404),
+    ):
+        url = routed(page(view))
+        assert [Client().get(url)["Cache-Status"] for _ in range(2)] == ["crdtcache; fwd=miss"] * 2
+    """
+    script(SITE + code)
+
+
+def test_the_first_page_of_a_process_ends_with_what_middleware_has_read(tmp_path):
+    (tmp_path / "late_urls.py").write_text(
+        "from django.core.cache import cache\n"
+        "from django.http import HttpResponse\n"
+        "from django.urls import path\n"
+        "from crdtcache.contrib.responses import cached_view\n"
+        "urlpatterns = [path('', cached_view(cache)(lambda request: HttpResponse(request.plan)))]\n"
+    )
+    script(f"""
+    import sys, django
+    from django.conf import settings
+    from django.test import Client
+    from crdtcache.contrib.django import cached
+    sys.path.append({str(tmp_path)!r})
+    plans = ["free"]
+    plan = cached(key="plan")(lambda: plans[-1])
+
+    def with_plan(get_response):
+        return lambda request: setattr(request, "plan", plan()) or get_response(request)
+
+    settings.configure(
+        ALLOWED_HOSTS=["*"], ROOT_URLCONF="late_urls",
+        MIDDLEWARE=["crdtcache.contrib.django.CrdtCacheMiddleware", "__main__.with_plan"],
+        CACHES={{"default": dict(BACKEND="crdtcache.contrib.django.CrdtCache", LOCATION="crdtcache:///a?listen=none")}},
+    )
+    django.setup()
+    assert [Client().get("/")["Cache-Status"] for _ in range(2)] == ["crdtcache; fwd=miss", "crdtcache; hit"]
+    plans.append("paid")
+    plan.invalidate()
+    assert Client().get("/").content == b"paid"
+    """)
