@@ -11,7 +11,9 @@ PAGES = {
     for folder in ("docs", "crdtcache", "sim", "tests", "notebooks", "")
     for path in sorted((TOP / folder).rglob("*.md") if folder else TOP.glob("*.md"))
 }
-_HOST = re.compile(r"^from (?:celery|dask|fastapi|flask|shop)\b|^CACHES\b|\bget_wsgi_application\b", re.MULTILINE)
+_HOST = re.compile(
+    r"^from (?:celery|dask|django\.db|fastapi|flask|shop)\b|^CACHES\b|\bget_wsgi_application\b", re.MULTILINE
+)
 
 
 def examples(page: str, language: str = "python") -> list[str]:

@@ -115,5 +115,5 @@ def test_flask(tmp_path):
 @pytest.mark.slow
 def test_django(tmp_path):
     needed("django")
-    settings, views = examples("docs/guide/django.md")
+    settings, views, _ = examples("docs/guide/django.md")
     run(tmp_path, {"service": settings + SITE, "service_views": views + LOG_IN_DJANGO}, "/name")

@@ -193,6 +193,21 @@ USED = {  # page, a part of the example -> code that uses it; a peer has "known"
         caches["sessions"].clear()
         assert SessionStore(session.session_key).get("user") is None
     """,
+    ("docs/guide/django.md", "signals.py"): """
+        import django
+        from django.conf import settings
+        settings.configure(
+            CACHES={"default": {"BACKEND": "crdtcache.contrib.django.CrdtCache"}},
+            INSTALLED_APPS=["django.contrib.auth", "django.contrib.contenttypes"],
+        )
+        django.setup()
+        from django.contrib.auth.models import User
+        from django.core.cache import cache
+        for tag in "user", "user:7", "user:8":
+            cache.set(tag, "old", tags=[tag])
+        post_save.send(User, instance=User(pk=7))
+        assert cache.get_many(["user", "user:7", "user:8"]) == {"user:8": "old"}
+    """,
     ("docs/django.md", "# Django and Celery"): """
         from django.conf import settings
         default = {"BACKEND": "crdtcache.contrib.django.CrdtCache"}
