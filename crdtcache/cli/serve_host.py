@@ -72,7 +72,7 @@ class HostService:
         connection = self._roles.connection
         if connection is None or (self._request is not None and not self._request.done):
             return
-        # A worker, another `crdtcache serve` or an earlier release keeps its role until it ends.
+        # A worker or another `crdtcache serve` keeps its role until it ends.
         self._is_refused = self._request is not None and bool(self._request.error)
         self._request = connection.call(replica_calls.succeed(), _CALL_S)
         connection.flush()

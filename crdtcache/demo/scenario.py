@@ -31,7 +31,6 @@ _ONE_WAY_MS = {
 }
 _NAME = re.compile(r"[a-z][a-z0-9]{0,7}")
 
-DEFAULT_SECONDS = 55.0
 MIN_SECONDS = 15.0
 """The shortest run that can be asked for, in seconds."""
 

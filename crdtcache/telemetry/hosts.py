@@ -3,7 +3,7 @@
 A host is known by the IP address that its replicas advertise, and is called as the URL calls it. On localhost, the
 entries of `peers=` tell the hosts apart by their ports.
 
-Decision: it reads only JSON types. So the command can also describe a node of an earlier release.
+Decision: it reads only JSON types. So the command can also describe a node of another release.
 """
 
 from __future__ import annotations
