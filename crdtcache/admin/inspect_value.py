@@ -52,7 +52,7 @@ class ValueInspector:
 
     def _change_of(self, tag: Key) -> str:
         if is_own_tag(tag):
-            subject = "the result of a cached function in it"
+            subject = "its cached function, or a result that it was made from,"
         elif is_tag(tag):
             subject = f"its tag {_name_of(tag)}"
         elif key_region(self._key) is not None and tag == plain_key_of(self._key):

@@ -86,7 +86,8 @@ def test_a_cleared_function_is_named_without_its_own_tag(cache, clock):
     title(7)
     title.cache_clear()
     clock.tick(2)
-    assert cache.inspect("title:7").endswith("a cached function in it was invalidated 2 s ago by this node")
+    said = cache.inspect("title:7")
+    assert said.endswith("its cached function, or a result that it was made from, was invalidated 2 s ago by this node")
 
 
 def test_partition_ttl_is_named_when_it_hides_a_value():
