@@ -5,19 +5,24 @@ from __future__ import annotations
 from typing import Any, Final
 
 from crdtcache.admin.inspect_key import written_text
-from crdtcache.cache.arguments import ArgumentConverter
+from crdtcache.admin.similar_keys import is_djangos, similar_keys, tags_like
 from crdtcache.cache.interfaces.cluster_view import Trace
 from crdtcache.cache.state.node_state import NodeState
 from crdtcache.core.entry import Version, version_of
+from crdtcache.core.map.internal_keys import TAG
 from crdtcache.core.region_versions import RegionVersion
+from crdtcache.loading.loader_api import LoaderApi
 from crdtcache.process.wait import wait_until
 
 _ANSWER_S: Final = 2.0
 
 
-def region_lines(state: NodeState, converter: ArgumentConverter, key: Any) -> dict[str, str]:
+def region_lines(state: NodeState, loads: LoaderApi, key: Any) -> dict[str, str]:
     """For each other region, a phrase about its version of `key`. It waits for their answers."""
-    own_key = converter.as_key(key)
+    converter = loads.converter
+    meant = _meant_by(loads, key) if state.cluster.trace(converter.as_key(key)).entry is None else key
+    own_key = converter.as_key(meant)
+    remark = "" if meant is key else f" (under {meant!r})"
     question = state.cluster.region_versions(own_key, _ANSWER_S)
     # An upstream sends the answers that it has at the timeout, so wait a little longer.
     wait_until(question.step, _ANSWER_S + (0.5 if state.remote.exists else 0))
@@ -26,8 +31,15 @@ def region_lines(state: NodeState, converter: ArgumentConverter, key: Any) -> di
     others = {peer.region for peer in trace.peers if peer.standing != "left" and not peer.indirect}
     lines = dict.fromkeys(sorted(others - {converter.region}), "does not answer")
     for answer in answers:
-        lines[answer.region] = f"{answer.name} {_compared(state, answer, trace)}"
+        lines[answer.region] = f"{answer.name} {_compared(state, answer, trace)}{remark}"
     return lines
+
+
+def _meant_by(loads: LoaderApi, name: Any) -> Any:
+    """The tag or the key of Django that `inspect` explains in place of an unknown `name`; else that name."""
+    if tags := tags_like(loads.reader, name):
+        return TAG + tags[0]
+    return next((key for key in similar_keys(loads.reader, name) if is_djangos(key, name)), name)
 
 
 def _compared(state: NodeState, answer: RegionVersion, trace: Trace) -> str:

@@ -88,6 +88,12 @@ def test_inspect_shows_the_version_of_each_region(run, shares):
         assert "has the same version: written" in regions_of(run, "plan", eu)["us"]
         assert str(version) in run("inspect", "plan", "--node", eu.name)[1].partition("\nin us: ")[2]
         assert regions_of(run, "other", eu)["us"].endswith("knows nothing of it")
+        us.set(":1:price", 3, tags=["shop:1"])
+        assert cluster.converged()
+        for name, stored in ("price", ":1:price"), ("shop:1", "__tag__:shop:1"):
+            said = regions_of(run, name, eu)["us"]
+            assert "has the same version: written" in said
+            assert said.endswith(f"(under {stored!r})")
         del eu["plan"]
         assert cluster.converged()
         assert "has the same version, without a value" in regions_of(run, "plan", eu)["us"]
