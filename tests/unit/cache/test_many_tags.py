@@ -62,3 +62,18 @@ def test_the_limit_of_a_batch_is_one_for_each_result():
 
     assert load(list(range(50))) == load(list(range(50)))
     assert len(calls) == 1
+
+
+def test_put_past_the_limit_is_refused_before_it_creates_a_tag(cache):
+    export = cache.cached(key="export", tags=lambda: rows(5_000))(lambda: "a,b")
+    with pytest.raises(ValueTooLarge):
+        export.put("new")
+    assert len(cache) == 400
+
+
+def test_a_writer_past_the_limit_deletes_the_former_value(cache):
+    cache["export"] = "old"
+    save = cache.writes("export", tags=lambda: rows(5_000))(lambda: "new")
+    assert save() == "new"
+    assert "export" not in cache
+    assert len(cache) == 400
