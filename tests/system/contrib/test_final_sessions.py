@@ -9,7 +9,7 @@ import pytest
 from flask import Flask, session
 from flask_caching import Cache
 
-from crdtcache import Node, ValueTooLarge
+from crdtcache import ConfigError, Node, ValueTooLarge
 from crdtcache.contrib.sessions import Sessions
 from crdtcache.testing import LocalCluster
 from flask_session import Session
@@ -129,6 +129,18 @@ def test_only_the_clear_of_their_own_cache_ends_the_sessions_of_flask(alone, pre
     assert (site.user(cookie), sessions.get(token)) == (None, {"user": 42})
 
 
+def test_a_session_of_flask_without_any_prefix_keeps_its_key(alone):
+    site = Site(alone)
+    site.app.config["SESSION_KEY_PREFIX"] = ""
+    Session(site.app)
+    alone.set("token", {"user": "Ada"})
+    assert site.user("session=token") == "Ada"
+    with pytest.raises(ConfigError, match="SESSION_KEY_PREFIX"):
+        site.cache.clear()
+    site.run("session=token", log_out)
+    assert "token" not in alone
+
+
 def test_a_save_of_flask_beyond_a_partition_undoes_no_log_out():
     with LocalCluster(2) as cluster:
         here, there = map(Site, cluster)
@@ -209,11 +221,23 @@ def test_an_unchanged_session_of_django_does_not_replace_a_newer_one():
     )
 
 
-def test_a_row_that_was_read_before_a_log_out_is_not_cached():
+@pytest.mark.parametrize("prefix", ["django.contrib.sessions.cached_db", "shop.visits"])
+def test_a_row_that_was_read_before_a_log_out_is_not_cached(prefix):
     script(
         DJANGO
+        + f"""
+    prefix = {prefix!r}
+    """
         + """
+    import sys, types
     from threading import Thread
+    from django.contrib.sessions.backends import cached_db
+
+    class Visits(cached_db.SessionStore):
+        cache_key_prefix = prefix
+
+    sys.modules["visits"] = types.SimpleNamespace(SessionStore=Visits)
+    settings.SESSION_ENGINE = "visits"
 
     def elsewhere(call, *args):
         thread = Thread(target=call, args=args)
@@ -231,7 +255,7 @@ def test_a_row_that_was_read_before_a_log_out_is_not_cached():
         cache.set(key, {"user": "Ada"})
 
     for number, run in enumerate([load_plainly, lambda *args: asyncio.run(load(*args))]):
-        ended, kept = (f"django.contrib.sessions.cached_db{name}{number}" for name in ("ended", "kept"))
+        ended, kept = (f"{prefix}{name}{number}" for name in ("ended", "kept"))
         run(ended, lambda key: elsewhere(cache.delete, key))
         run(kept, bool)
         assert cache.get_many([ended, kept]) == {kept: {"user": "Ada"}}
