@@ -107,4 +107,4 @@ class ValueInspector:
 
 
 def _name_of(tag: Key) -> str:
-    return without_tokens(repr(str(tag).removeprefix(TAG)))
+    return str(without_tokens(repr(str(tag).removeprefix(TAG))))

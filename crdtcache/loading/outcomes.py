@@ -11,7 +11,7 @@ _MOST_NAMES: Final = 10_000
 _MOST_FAILING: Final = 1_000
 
 
-class Failure(NamedTuple):
+class RefreshFailure(NamedTuple):
     """The refreshes of one key that have failed in a row."""
 
     name: str  # of the function
@@ -37,7 +37,7 @@ class Outcomes:
         #: The last results that could not be stored, each with key, Unix ms and reason.
         self.refused: deque[tuple[object, int, str]] = deque(maxlen=100)
         #: The keys whose last refresh has failed.
-        self.failing: dict[Hashable, Failure] = {}
+        self.failing: dict[Hashable, RefreshFailure] = {}
         self._wall_ms = wall_ms
         self._note_once = note_once
 
@@ -55,8 +55,8 @@ class Outcomes:
         if len(self.failing) >= _MOST_FAILING and key not in self.failing:
             self.failing.clear()
         now_ms = self._wall_ms()
-        former = self.failing.get(key, Failure(name, "", 0, now_ms))
-        self.failing[key] = Failure(name, type(error).__name__, former.count_in_a_row + 1, now_ms)
+        former = self.failing.get(key, RefreshFailure(name, "", 0, now_ms))
+        self.failing[key] = RefreshFailure(name, type(error).__name__, former.count_in_a_row + 1, now_ms)
 
     def note_result(self, name: str, fault: str) -> None:
         """Record for `status()` why a result of `name` was not stored, or "" if it was.

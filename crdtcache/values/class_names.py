@@ -96,7 +96,7 @@ def shape(kind: Any) -> str:
     """A checksum of the names and types of the fields of a record class, or of the members of an enum."""
     if issubclass(kind, enum.Enum):
         parts = [
-            f"{name} = {member.value!r}" if isinstance(member, str | int) else name
+            f"{name} = {member.value!r}" if issubclass(kind, str | int) else name
             for name, member in kind.__members__.items()
         ]
     elif described := described_fields(kind):

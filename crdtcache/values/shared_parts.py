@@ -19,7 +19,7 @@ _CONTAINERS: Final = (dict, list, tuple, set, frozenset, Counter, OrderedDict, d
 
 
 @functools.lru_cache(maxsize=512)
-def _is_data(kind: type) -> bool:
+def _is_data(kind: Any) -> bool:
     return kind in _CONTAINERS or (is_record(kind) and not issubclass(kind, enum.Enum) and not is_mapped(kind))
 
 
@@ -30,7 +30,7 @@ def has_shared_part(value: object) -> bool:
     >>> has_shared_part([line, (line,)]), has_shared_part([line, dict(line)])
     (True, False)
     """
-    data = [value] if _is_data(value.__class__) else []
+    data: list[Any] = [value] if _is_data(cast("type", type(value))) else []
     mutable: list[object] = []
     while parts := gc.get_referents(*data):
         kinds = set(filter(_is_data, set(map(type, parts))))

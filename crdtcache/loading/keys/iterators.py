@@ -32,12 +32,12 @@ class _Unread:
     __next__ = __iter__
 
 
-def _spared(argument: object) -> object:
+def _guarded(argument: object) -> object:
     kind = type(argument)
     # A file is left alone, because the function can read it and seek back.
     return _Unread(argument) if issubclass(kind, Iterator) and not hasattr(kind, "seek") else argument
 
 
-def sparing_iterators(make: Callable[..., T], args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> T:
+def with_guarded_iterators(make: Callable[..., T], args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> T:
     """The result of `make(*args, **kwargs)`. Raises `UsesUpIterator` if that reads from an iterator."""
-    return make(*map(_spared, args), **{name: _spared(each) for name, each in kwargs.items()})
+    return make(*map(_guarded, args), **{name: _guarded(each) for name, each in kwargs.items()})

@@ -103,13 +103,13 @@ def test_inspect_shows_a_region_that_is_cut_off_and_no_regional_value(run):
     with LocalCluster(2, regions=["eu", "us"]) as cluster:
         assert all(node.wait_ready(60) for node in cluster)
         eu, us = cluster
-        us.namespace("patient", regional=True)["7"] = "a secret"
+        us.namespace("person", regional=True)["7"] = "a secret"
         assert cluster.converged()
-        said = run("inspect", "patient:7", "--node", eu.name)[1]
+        said = run("inspect", "person:7", "--node", eu.name)[1]
         assert "in us: us-1 has a version of its own" in said
         assert "a secret" not in said
         cluster.cut("eu", "us")
-        assert regions_of(run, "patient:7", eu) == {"us": "does not answer"}
+        assert regions_of(run, "person:7", eu) == {"us": "does not answer"}
 
 
 @dataclass
