@@ -1,6 +1,6 @@
 """The node's decorators for an alias of `CACHES`. Keys and tags are spelled as the alias spells its own, at each call.
 
-Decision: the node's decorator is applied at the first call, and again for each other `Place`. So an import needs no
+Decision: the node's decorator is applied at the first call, and again for each other place. So an import needs no
 settings, and `override_settings` works. The key is checked at once, because that needs no node.
 
 The tag of a whole function is not spelled, so `cache_clear` ends the results of all tenants.
@@ -18,7 +18,7 @@ from weakref import WeakSet
 from django.core.cache import caches
 
 from crdtcache.config.times_and_sizes import DEFAULT, Default, Seconds
-from crdtcache.contrib._django.places import Place, adapter_of, place_of, spell
+from crdtcache.contrib._django.places import AliasPlace, adapter_of, place_of, spell
 from crdtcache.errors import ConfigError
 from crdtcache.loading.functions.cached import AsyncCached, Cached, check_function, check_times, is_async
 from crdtcache.loading.functions.cached_many import CachedMany, batch_key
@@ -42,7 +42,7 @@ _names: Final[defaultdict[str, FunctionNames]] = defaultdict(FunctionNames)
 _readers: Final[WeakSet[_Decorated]] = WeakSet()
 
 
-class Options(TypedDict, total=False):
+class FunctionOptions(TypedDict, total=False):
     """The arguments of `Node.cached`, which documents them."""
 
     ttl: Ttl
@@ -65,10 +65,10 @@ class Options(TypedDict, total=False):
 class _Decorated:
     """A function as `decorate` makes it for the present place of `alias`."""
 
-    def __init__(self, alias: str, decorate: Callable[[Place], Any]) -> None:
+    def __init__(self, alias: str, decorate: Callable[[AliasPlace], Any]) -> None:
         self._alias = alias
         self._decorate = decorate
-        self._by_place: dict[Place, Any] = {}
+        self._by_place: dict[AliasPlace, Any] = {}
 
     def now(self) -> Any:
         place = place_of(caches[self._alias])
@@ -126,13 +126,14 @@ def _tags_now(alias: str, tags: Iterable[str | Iterable[str]]) -> list[str]:
     return spelled_tags(functools.partial(_spell, alias), flattened(tags))
 
 
-def _reader(kind: type[_OnAlias], alias: str, function: Any, key_of: SpelledKey, options: Options) -> Any:
-    if unknown := options.keys() - Options.__annotations__.keys():
-        raise ConfigError(f"cached has no {min(unknown)}=; it has key, alias, {', '.join(Options.__annotations__)}")
+def _reader(kind: type[_OnAlias], alias: str, function: Any, key_of: SpelledKey, options: FunctionOptions) -> Any:
+    if unknown := options.keys() - FunctionOptions.__annotations__.keys():
+        known = ", ".join(FunctionOptions.__annotations__)
+        raise ConfigError(f"cached has no {min(unknown)}=; its options are key, alias, {known}")
     check_times(ttl=options.get("ttl"), negative_ttl=options.get("negative_ttl"))
     register_result(function)
 
-    def decorate(place: Place) -> Any:
+    def decorate(place: AliasPlace) -> Any:
         decorator: Any = place.node().cached_many if kind is _ManyOnAlias else place.node().cached
         return decorator(key=key_of, **{**place.defaults(), **options})(function)
 
@@ -144,7 +145,7 @@ def _reader(kind: type[_OnAlias], alias: str, function: Any, key_of: SpelledKey,
     return reader
 
 
-class _Decorator(Protocol):
+class _TypedDecorator(Protocol):
     @overload
     def __call__(self, function: Callable[P, Coroutine[Any, Any, T]], /) -> AsyncCached[P, T]: ...
     @overload
@@ -158,15 +159,15 @@ def cached(function: Callable[P, Coroutine[Any, Any, T]], /) -> AsyncCached[P, T
 def cached(function: Callable[P, R], /) -> Cached[P, R]: ...
 @overload
 def cached(
-    *, key: str | Callable[..., Hashable] | None = None, alias: str = "default", **options: Unpack[Options]
-) -> _Decorator: ...
+    *, key: str | Callable[..., Hashable] | None = None, alias: str = "default", **options: Unpack[FunctionOptions]
+) -> _TypedDecorator: ...
 def cached(
     function: Callable[..., Any] | None = None,
     /,
     *,
     key: str | Callable[..., Hashable] | None = None,
     alias: str = "default",
-    **options: Unpack[Options],
+    **options: Unpack[FunctionOptions],
 ) -> Any:
     """Decorator: as `Node.cached`, in the cache `alias`. The default `ttl` is its TIMEOUT.
 
@@ -186,7 +187,7 @@ def cached(
 
 
 def cached_many(
-    *, key: str | Callable[..., Hashable], alias: str = "default", **options: Unpack[Options]
+    *, key: str | Callable[..., Hashable], alias: str = "default", **options: Unpack[FunctionOptions]
 ) -> Callable[[Callable[P, R]], CachedMany[P, R]]:
     """Decorator: as `Node.cached_many`, with the keys and tags of `cached`."""
 
@@ -213,7 +214,7 @@ def writes(
         key_of = _spelled(alias, function, written_key(function, key))
         spelled = _spelled_tags(alias, function, tags)
 
-        def decorate(place: Place) -> Any:
+        def decorate(place: AliasPlace) -> Any:
             for reader in list(_readers):  # the node takes the TTL and tags from these, even if none has run
                 with suppress(ConfigError):
                     reader.now()
@@ -237,7 +238,7 @@ def invalidates(
         ]
         spelled = _spelled_tags(alias, function, tags)
 
-        def decorate(place: Place) -> Any:
+        def decorate(place: AliasPlace) -> Any:
             return place.node().invalidates(*aims, tags=spelled, keep_stale=keep_stale)(function)
 
         return cast("F", _Decorated(alias, decorate).caller(function))

@@ -20,7 +20,7 @@ _FOR_TESTS: Final = ("LocMemCache", "DummyCache")
 _for_ever: Final = ExitStack()
 
 
-class Place(NamedTuple):
+class AliasPlace(NamedTuple):
     """The node of an alias, with its TIMEOUT and PARTITION_TTL. An alias with another backend has no `first_use`."""
 
     first_use: FirstUse | None = None
@@ -51,12 +51,12 @@ def is_of_django(given: object) -> bool:
     return any(each.lazy() is given for each in first_uses if each is not None)
 
 
-def place_of(backend: Any) -> Place:
+def place_of(backend: Any) -> AliasPlace:
     """The place of one of Django's `caches`."""
     if (ours := adapter_of(backend)) is None:
         _warn_once(type(backend).__name__)
-        return Place()
-    return Place(ours._first_use, ours._ttl(DEFAULT_TIMEOUT), ours._partition_ms)  # noqa: SLF001 - of this package
+        return AliasPlace()
+    return AliasPlace(ours._first_use, ours._ttl(DEFAULT_TIMEOUT), ours._partition_ms)  # noqa: SLF001 - of this package
 
 
 def spell(backend: Any, text: str) -> str:

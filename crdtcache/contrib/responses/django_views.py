@@ -18,7 +18,7 @@ from django.core.cache import caches
 from django.views import View
 
 from crdtcache import Node
-from crdtcache.contrib._django.places import Place, place_of, spell
+from crdtcache.contrib._django.places import AliasPlace, place_of, spell
 from crdtcache.contrib.responses.django_visits import DjangoVisit, django_request
 from crdtcache.contrib.responses.options import Options, RouteOptions
 from crdtcache.contrib.responses.page_cache import PageCache
@@ -42,7 +42,7 @@ class ViewDecorator:
         self._cache = cache
         self._options = options
         #: `method_decorator` applies its decorator anew in each request, to a bound method.
-        self._of_handlers: dict[tuple[type, str], CachedView] = {}
+        self._of_handlers: dict[tuple[type, str], DjangoPages] = {}
         note_results_of_requests()
 
     def __call__(self, function: Callable[..., Any]) -> Callable[..., Any]:
@@ -58,7 +58,7 @@ class ViewDecorator:
         elif KeyOf(function).names[:1] in (("self",), ("args",)):
             serve = functools.partial(self._serve_unbound, function)
         else:
-            serve = functools.partial(CachedView(self._cache, function, self._options).serve, function)
+            serve = functools.partial(DjangoPages(self._cache, function, self._options).serve, function)
 
         def call(*args: Any, **kwargs: Any) -> Any:
             return serve(*args, **kwargs)
@@ -90,13 +90,13 @@ class ViewDecorator:
             if (handler := getattr(view, name, None)) is not None:
                 setattr(view, name, functools.partial(self._pages_of(type(view), handler).serve, handler))
 
-    def _pages_of(self, kind: type, handler: Callable[..., Any]) -> CachedView:
+    def _pages_of(self, kind: type, handler: Callable[..., Any]) -> DjangoPages:
         key = (kind, getattr(handler, "__qualname__", ""))
         if key not in self._of_handlers:
             options: Options = {**self._options}
             if "tags" in options:
                 options["tags"] = _by_url(options["tags"])
-            self._of_handlers.setdefault(key, CachedView(self._cache, handler, options, kind))
+            self._of_handlers.setdefault(key, DjangoPages(self._cache, handler, options, kind))
         return self._of_handlers[key]
 
 
@@ -131,7 +131,7 @@ def _by_url(tags: Tags) -> Tags:
     return lambda request, *_args, **kwargs: [each.format(request=request, **kwargs) for each in templates]
 
 
-class CachedView:
+class DjangoPages:
     """The pages of a view, or of a handler of the class `kind`. It keeps no reference to `function`."""
 
     def __init__(self, cache: Any, function: Callable[..., Any], options: Options, kind: type = object) -> None:
@@ -142,7 +142,7 @@ class CachedView:
             route.name = f"{kind.__module__}.{kind.__name__}.{route.name.rpartition('.')[2]}"
             file = getattr(sys.modules.get(kind.__module__), "__file__", None) or ""
             route.source += digest_of(ascii(linecache.getlines(file)).encode())
-        self._by_place: dict[Place, PageCache] = {}
+        self._by_place: dict[AliasPlace, PageCache] = {}
         self._of_node: PageCache | None = None
         if isinstance(cache, Node):
             route.tags_of = route.tags_of and functools.partial(_in_both_spellings, route.tags_of)

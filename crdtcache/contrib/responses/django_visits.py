@@ -67,7 +67,7 @@ def _of_rest_framework(module: str, name: str) -> Any:
     return getattr(sys.modules.get(f"rest_framework.{module}"), name, ())
 
 
-class _Reads(InputReads):
+class _DjangoReads(InputReads):
     """Django has the inputs twice, in `META` and in its environ or scope. `given` is the view's own request."""
 
     def __init__(self, request: Any, given: Any) -> None:
@@ -149,7 +149,7 @@ class DjangoVisit(Visit):
 
     def input_reads(self) -> InputReads:
         """Watch `META` and what it was made from."""
-        return _Reads(self.request, self.args[0])
+        return _DjangoReads(self.request, self.args[0])
 
     def has_used_hooks(self, _reads: InputReads) -> bool:
         """False, because the reads of middleware are not watched."""
