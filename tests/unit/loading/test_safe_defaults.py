@@ -227,3 +227,24 @@ def test_a_key_with_a_colon_is_invalidated_beside_0_13_which_spells_it_otherwise
         page.invalidate("https://shop")
         assert (page("https://shop"), former in cache) == ("new", not has_old_nodes)
         assert cache.ttl(page.key("https://shop")) == (1 if has_old_nodes else 600)
+
+
+@pytest.mark.parametrize("decorator", ["invalidates", "writes"])
+@pytest.mark.parametrize("team", ["urn:7", "https://shop", None])
+def test_a_template_that_no_function_reads_ends_the_key_as_it_is_spelled(decorator, team):
+    cache = Node()
+    rosters = cache.namespace("roster")
+    rosters[str(team)] = "old"
+    getattr(cache, decorator)("roster:{team}")(lambda team: "new")(team)
+    assert rosters.get(str(team)) is None
+
+
+@pytest.mark.parametrize("decorator", ["invalidates", "writes"])
+def test_the_template_of_a_function_ends_no_key_with_more_parts(decorator):
+    cache = Node()
+    profile = cache.cached(key="user:{name}")(lambda name: "old")
+    cache["user:ada:cart"] = "tea"
+    profile("ada:cart")
+    getattr(cache, decorator)("user:{who}")(lambda who: "new")("ada:cart")
+    assert profile.peek("ada:cart") != "old"
+    assert cache["user:ada:cart"] == "tea"
