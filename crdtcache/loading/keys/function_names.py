@@ -201,8 +201,9 @@ class _Variable(NamedTuple):
     """What a variable from outside held when a function was decorated."""
 
     address: int
-    #: A digest of its data. None for another object, such as the database session for which a request makes a closure.
-    content: bytes | None
+    #: A digest of its data, or a reference to the `self` of a bound method. None for another object, such as the
+    #: database session for which a request makes a closure.
+    content: object
 
 
 def _variable(function: Any, name: str, value: object) -> _Variable:
@@ -210,6 +211,8 @@ def _variable(function: Any, name: str, value: object) -> _Variable:
     _add_value(parts, name, value, ())
     if parts.later:
         return _Variable(0, None)
+    if parts.others and isinstance(function, MethodType) and name == "self":
+        return _Variable(0, weak(value))
     if parts.others and type(value) in (dict, list, set):
         parts.fixed.append(unless_failing(encode_tree, value, _LARGEST))
     elif parts.others:
@@ -263,6 +266,10 @@ class FunctionNames:
                 f"differ in {', '.join(differ)}; put that into the template, or write ignore={differ!r} if the results "
                 "do not depend on it"
             )
+
+    def forget_closures(self) -> None:
+        """Note that the cache is empty, so that the next test may call an app's factory with other settings."""
+        self._closures.clear()
 
     def add(self, function: Any, ignore: Collection[str], *, needed: bool) -> tuple[str, list[CellType]]:
         """Register `function`. Returns its name in keys, and its closure variables that are not assigned yet.

@@ -248,3 +248,31 @@ def test_the_template_of_a_function_ends_no_key_with_more_parts(decorator):
     getattr(cache, decorator)("user:{who}")(lambda who: "new")("ada:cart")
     assert profile.peek("ada:cart") != "old"
     assert cache["user:ada:cart"] == "tea"
+
+
+def test_after_a_clear_a_factory_may_make_its_function_with_other_data():
+    cache = Node()
+    for settings in {"database": "first"}, {"database": "second"}:
+        cache.clear()
+        assert source_of(cache, settings)() == settings["database"]
+
+
+def source_of(cache, settings):
+    return cache.cached(key="source")(lambda: settings["database"])
+
+
+def test_the_methods_of_two_objects_share_no_template():
+    cache = Node()
+
+    class Shop:
+        def __init__(self, tenant):
+            self.tenant = tenant
+
+        def orders(self, page):
+            return self.tenant
+
+    north, decorate = Shop("north"), cache.cached(key="orders:{page}")
+    assert decorate(north.orders)(1) == decorate(north.orders)(1) == "north"
+    with pytest.raises(ConfigError, match=r"ignore=\['self'\]"):
+        decorate(Shop("south").orders)
+    assert cache.cached(key="orders:{page}", ignore=["self"])(Shop("south").orders)(1) == "north"
