@@ -49,6 +49,13 @@ def _keyed(make: Callable[[Any, str], Any], read: Callable[[Any, str], object]) 
     )
 
 
+def _cached(make: Callable[[Any, str], Any]) -> Subject:
+    def read(cache: Any, key: str) -> object:
+        return make(cache, key).peek(key) or None
+
+    return Subject(make, lambda cache, key: cache.set(f"{key}:{key}", OLD), read)
+
+
 def _entry(it: Any, key: str) -> object:
     return (it.get(key), it.ttl(key) is not None) if key in it else None, it.get(f"{key}-absent")
 
@@ -139,7 +146,6 @@ def _django_post(cache: Any, key: str) -> object:
 
 
 TOKENS: dict[str, str] = {}
-_RESULT = (lambda cache, key: cache.set(f"{key}:{key}", OLD), lambda cache, key: cache.get(f"{key}:{key}"))
 _HITS = (
     lambda cache, key: _limits(cache, key).incr(key, 600, OLD),
     lambda cache, key: _limits(cache, key).get(key),
@@ -147,9 +153,9 @@ _HITS = (
 SUBJECTS = {
     "Node": _keyed(lambda cache, _: cache, _entry),
     "Namespace": _keyed(lambda cache, key: cache.namespace(key), _entry),
-    "cached": Subject(_function, *_RESULT),
-    "async cached": Subject(_async_function, *_RESULT),
-    "cached_many": Subject(_batch_function, *_RESULT),
+    "cached": _cached(_function),
+    "async cached": _cached(_async_function),
+    "cached_many": _cached(_batch_function),
     "Counter": Subject(lambda cache, key: cache.counter(key), lambda cache, key: cache.set(key, OLD), _entry),
     "Lock": Subject(lambda cache, key: cache.lock(key, 600, timeout=LOCK_S)),
     "Sessions": Subject(lambda cache, _: Sessions(cache), _log_in, lambda cache, key: Sessions(cache).get(TOKENS[key])),
