@@ -15,9 +15,25 @@ static bool is_name(PyObject *name, const char *bytes, Py_ssize_t length)
     if (name == NULL || PyUnicode_GET_LENGTH(name) != length)
         return false;
     const char *known = PyUnicode_DATA(name);
+    if (length >= 8)
+        return memcmp(known, bytes, length) == 0;
     while (length > 0 && known[length - 1] == bytes[length - 1])
         length--;
     return length == 0;
+}
+
+/* The names of tags are long, so it takes eight bytes at a time. */
+static uint32_t hash_name(const char *bytes, uint64_t length)
+{
+    uint64_t hash = 0, word, done = 0;
+    for (; done + 8 <= length; done += 8) {
+        memcpy(&word, bytes + done, 8);
+        hash = (hash ^ word) * 0x9e3779b97f4a7c15u;
+        hash ^= hash >> 56;
+    }
+    for (; done < length; done++)
+        hash = hash * 31 + (uint8_t)bytes[done];
+    return (uint32_t)hash;
 }
 
 static PyObject *read_text(Input *input, uint64_t length, bool is_key)
@@ -25,10 +41,7 @@ static PyObject *read_text(Input *input, uint64_t length, bool is_key)
     const char *bytes = take(input, length);
     if (bytes == NULL || !is_key || length > LONGEST_NAME)
         return bytes != NULL ? new_text(input, bytes, length) : NULL;
-    uint32_t hash = 0;
-    for (uint64_t i = 0; i < length; i++)
-        hash = hash * 31 + (uint8_t)bytes[i];
-    PyObject **name = &input->format->names[hash % NAMES];
+    PyObject **name = &input->format->names[hash_name(bytes, length) % NAMES];
     if (is_name(*name, bytes, length))
         return Py_NewRef(*name);
     PyObject *text = new_text(input, bytes, length);

@@ -129,6 +129,8 @@ bool is_key(PyObject *key);
 static inline bool begins_with(PyObject *key, const char *prefix)
 {
     bool fits = PyUnicode_CheckExact(key) && PyUnicode_GET_LENGTH(key) >= (Py_ssize_t)strlen(prefix);
+    if (fits && PyUnicode_KIND(key) == PyUnicode_1BYTE_KIND)
+        return memcmp(PyUnicode_DATA(key), prefix, strlen(prefix)) == 0;
     for (Py_ssize_t i = 0; fits && prefix[i]; i++)
         fits = PyUnicode_READ_CHAR(key, i) == (Py_UCS4)prefix[i];
     return fits;
