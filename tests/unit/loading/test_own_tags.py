@@ -139,6 +139,37 @@ def test_each_change_reaches_the_other_version_and_no_other_item(change, version
     assert (other(1), other(2)) == ("new", "old")
 
 
+@pytest.mark.parametrize("versions", [(0, 2), (2, 0), (1, 2)])
+@pytest.mark.parametrize("takes_s", [0.02, 5])
+@pytest.mark.parametrize("is_raced", [False, True])
+def test_an_invalidation_of_another_version_that_is_on_its_way_beats_a_refresh(versions, takes_s, is_raced):
+    with MemoryCluster(2, regions=["eu", "us"]) as cluster:
+        europe, america = cluster
+        stock = Stock(america)
+        other = stock.reader(version=versions[1])
+
+        @europe.cached(ttl="1h", key="stock:{item}", version=versions[0])
+        def own(item):
+            row = stock.row
+            if row == "refreshed":
+                cluster.advance(0.01)
+                if is_raced:
+                    stock.row = "new"
+                    Context().run(other.invalidate, item)
+                cluster.advance(takes_s)
+            return row
+
+        own(1), other(1)
+        cluster.advance(5)
+        cluster.cut("eu", "us")
+        stock.row = "refreshed"
+        own.refresh(1)
+        cluster.heal()
+        assert cluster.converged()
+        assert own.peek(1) == (MISSING if is_raced else "refreshed")
+        assert other.peek(1) is MISSING
+
+
 def test_a_save_in_a_transaction_ends_what_another_version_loads_before_the_commit():
     stock = Stock(node := Node())
     own, other = stock.reader(version=2), stock.reader(version=1)
