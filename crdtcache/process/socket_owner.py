@@ -22,8 +22,9 @@ _OWNER_AT: Final = 80  # the place of the user and the inode in an answer
 def is_of_other_user(here: tuple[Any, ...], there: tuple[Any, ...]) -> bool:
     """Whether the socket at `there`, which is connected to the own one at `here`, belongs to a stranger.
 
-    The caller must have received bytes from it, because a socket has no owner before it is accepted. Raises
-    ConnectionResetError if the other end is closed, and so has no owner any more.
+    The caller must have received bytes from it, because a socket has no owner before it is accepted. A closed one has
+    none either, and a node closes at once after it has answered a probe. Then the owner of the listening port counts.
+    Raises ConnectionResetError if there is none.
     """
     own = effective_user()
     if own is None or not hasattr(socket, "AF_NETLINK") or not _ip(there).is_loopback:
@@ -31,6 +32,8 @@ def is_of_other_user(here: tuple[Any, ...], there: tuple[Any, ...]) -> bool:
     try:
         is_told = _owner(here, there) is not None
         owner = _owner(there, here)
+        if owner is None:
+            owner = _owner(there, (here[0], 0))  # no connection has the port 0, so the kernel names the listener
     except OSError:  # netlink is forbidden
         return False
     if is_told and owner is None:

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import os
+import socket
 import subprocess
 import sys
 
 import pytest
 
 from crdtcache import Node
+from crdtcache.process.socket_owner import is_of_other_user
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux" or os.geteuid() != 0, reason="only root can change its user")
 
@@ -46,6 +48,19 @@ def test_another_user_joins_only_an_insecure_node(role, insecure, said):
     with Node(listen="127.0.0.1:0", insecure=insecure) as node:
         node["session"] = "Ada"
         assert said in output_of(f"as_other_user({node.status()['address']!r}, {role})")
+
+
+@pytest.mark.parametrize("user", [0, 54321])
+def test_a_listener_that_has_answered_and_hung_up_is_known_by_its_port(user):
+    with socket.create_server(("127.0.0.1", 0)) as listener, socket.socket() as caller:
+        os.fchown(listener.fileno(), user, -1)
+        caller.connect(listener.getsockname())
+        ends = caller.getsockname(), caller.getpeername()
+        listener.accept()[0].close()
+        assert is_of_other_user(*ends) is bool(user)
+        listener.close()
+        with pytest.raises(ConnectionResetError):
+            is_of_other_user(*ends)
 
 
 def test_a_forked_worker_that_gives_up_root_joins_its_parent():
