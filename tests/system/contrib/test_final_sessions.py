@@ -8,11 +8,11 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from flask import Flask, session
 from flask_caching import Cache
+from flask_session import Session
 
 from crdtcache import ConfigError, Node, ValueTooLarge
 from crdtcache.contrib.sessions import Sessions
 from crdtcache.testing import LocalCluster
-from flask_session import Session
 from tests.system.contrib.support import DJANGO, script
 from tests.system.contrib.test_django_sessions import WORKER
 
