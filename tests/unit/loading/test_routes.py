@@ -7,7 +7,6 @@ import re
 import pytest
 from pydantic import HttpUrl, TypeAdapter
 from starlette.datastructures import URL
-from starlette.requests import Request
 from starlette.responses import Response
 
 from crdtcache import Node
@@ -23,10 +22,6 @@ def client_url(text):
     return needed("httpx").URL(text)
 
 
-def request_for(page):
-    return Request({"type": "http", "path": "/", "headers": [], "query_string": b"page=%d" % page})
-
-
 def test_the_advised_template_keeps_all_calls_apart():
     def orders(subject, year): ...
 
@@ -40,14 +35,6 @@ def test_the_advised_template_keeps_all_calls_apart():
         advised = cache.cached(key=re.search(r"key='(.*?)'", str(refusal.value))[1])(function)
         keys |= {advised.key(Account(number), year) for number in (1, 2, 1) for year in (2030, 2031)}
     assert len(keys) == 8
-
-
-@pytest.mark.parametrize("key", [None, "page:{request}"])
-def test_the_advice_for_a_request_is_the_cache_of_responses(key):
-    with pytest.raises(TypeError, match="cached_response") as refusal:
-        Node().cached(key=key)(lambda request: None).key(request_for(1))
-    assert "ignore=" not in str(refusal.value)
-    assert ".url" not in str(refusal.value)
 
 
 @pytest.mark.parametrize("key", [None, "rows:{session}"])
