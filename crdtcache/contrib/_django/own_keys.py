@@ -11,10 +11,10 @@ from crdtcache import ConfigError
 _PROBES = "abcdefgh"  # so many keys, because the hashes of a few may begin alike
 
 
-class OwnKeys:
+class AliasKeys:
     """The keys that `make_key` gives. `version` is the alias's own. Raises `ConfigError` if they share no beginning.
 
-    >>> keys = OwnKeys(lambda key, version: f"shop:{version}:{key}", 1)
+    >>> keys = AliasKeys(lambda key, version: f"shop:{version}:{key}", 1)
     >>> keys.beginning, keys.stem
     ('shop:1:', 'shop:')
     >>> [keys.is_of_other_version(key) for key in ("shop:1:menu", "shop:2:menu", "shop:eu:menu")]

@@ -120,7 +120,7 @@ def test_a_view_of_django_runs_for_each_request(options, caplog):
     for name in "ada", "bob":
         user.set(name)
         assert inbox(object.__new__(kind)) == name
-    assert "cache_page" in caplog.text
+    assert "cached_view (Flask, Django)" in caplog.text
 
 
 @pytest.mark.parametrize("serve", [in_flask, in_fastapi])
