@@ -202,13 +202,14 @@ def test_a_shorter_life_does_not_end_a_hidden_code_or_count_at_once(worker):
         assert host.call(shorten_and_use, worker=worker) == [False, 6]
 
 
-# These read the entry of a tag or a lock, a certain version, or one that they then pass to `presence`.
+# These read the entry of a tag or a lock, a certain version, or one that `presence` judges too.
 READERS_OF_ENTRIES = {
     "invalidations": {"invalidate_keeping_stale", "hide"},
     "key_patterns": {"_run"},
     "loader_api": {"shows"},
     "local_add": {"expire_version"},
-    "lock_entry": {"_entry", "_find_entry", "look"},
+    "lock_entry": {"_entry", "_find_entry", "look", "is_taken"},
+    "save_order": {"put_save"},
     "upstream_lookups": {"cached"},
     "writing": {"_lacks_entries", "_may_be_valid", "tag_versions_by_key", "read_versions"},
 }

@@ -52,8 +52,14 @@ LOADS = {
 
 @pytest.mark.parametrize("state", ["killed", "stalled"])
 def test_a_worker_without_a_lease_keeps_no_result(state):
+    database = {}
+
+    def load_row(cache, load, row):
+        database["admin"] = row
+        return load(cache, lambda: database["admin"])
+
     def load_twice(cache):
-        return {name: [load(cache, lambda at=at: at) for at in (1, 2)] for name, load in LOADS.items()}
+        return {name: [load_row(cache, load, row) for row in (1, 2)] for name, load in LOADS.items()}
 
     with host_for(state) as host:
         getattr(host, state)(8)
