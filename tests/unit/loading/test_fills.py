@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from contextvars import Context
 
 import pytest
@@ -255,6 +255,16 @@ def test_the_repeat_spares_what_the_transaction_has_stored(cache, removal, write
         REMOVALS[removal](cache)
         WRITES[write](cache, "row:1")
     assert cache["row:1"] == "old"
+
+
+@pytest.mark.parametrize("nodes", [1, 2])
+@pytest.mark.parametrize("removal", REMOVALS)
+def test_the_repeat_spares_the_own_default(removal, nodes):
+    with MemoryCluster(2) if nodes > 1 else nullcontext([Node(listen=None)]) as (cache, *_):
+        with cache.deferred():
+            REMOVALS[removal](cache)
+            assert cache.setdefault("row:1", "code") == "code"
+        assert cache["row:1"] == "code"
 
 
 @pytest.mark.parametrize("removal", REMOVALS)
