@@ -53,6 +53,21 @@ def test_whatever_ends_a_part_ends_all_results_above_it(cache, ending, is_warm, 
     assert runs == {42: 2, 43: 2 if ending == "cache_clear" else 1}
 
 
+@pytest.mark.parametrize("is_namespace", [False, True])
+@pytest.mark.parametrize("is_warm", [False, True])
+def test_the_value_of_a_loader_is_a_part(is_namespace, is_warm):
+    rows = {42: "admin"}
+    cache = Node(listen=None, loader=None if is_namespace else rows.get)
+    roles = cache.namespace("role", loader=rows.get) if is_namespace else cache
+    menu = cache.cached(key="menu:{user}")(lambda user: roles[user])
+    if is_warm:
+        assert roles[42] == "admin"
+    assert menu(42) == menu.peek(42) == "admin"
+    rows[42] = "guest"
+    roles.delete(42)
+    assert menu(42) == "guest"
+
+
 def test_async_functions_batches_and_get_or_set(cache):
     rows = dict.fromkeys(range(50), 1)
     stock = cache.cached_many(key="stock:{}")(lambda ids: {each: rows[each] for each in ids})
