@@ -52,7 +52,7 @@ class Django:
 
     def get_or_set(self, key, value, timeout=TIMEOUT, tags=()):
         if tags and timeout != 0:
-            return self._cache.get_or_set(key, value, timeout, tags=tags)
+            return self._cache.get_or_set(key, lambda: value, timeout, tags=tags)
         with self._world.without_lag():
             is_stored = timeout != 0 and self._cache.add(key, value, timeout)
         if is_stored:
