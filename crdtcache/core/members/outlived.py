@@ -10,11 +10,15 @@ before the last host is back. The writes since that stamp stay.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from typing import Final
 
-from crdtcache.core.clock import STEP, Reading
+from crdtcache.core.clock import MS, STEP, Reading
 from crdtcache.core.map.checkpoint import Accounted
 from crdtcache.core.members.readiness import ReadinessState
 from crdtcache.core.wire.messages import Frontier
+
+# A ready member may bootstrap the replica before the dials of the other seeds, or of its own address, have ended.
+_DIALS_NS: Final = 2_000 * MS
 
 
 class OutlivedFolder:
@@ -28,7 +32,8 @@ class OutlivedFolder:
         self._clear_version = (0, 0)
         self._writers: dict[int, None] = {}  # the origins of the folder's writes, until it is judged
         self._strangers: dict[int, None] = {}  # the members that knew none of those writes when they linked
-        joining.before_judging = self._judge
+        self._until_ns = 0  # so long the replica stays unready after it has met the first of them
+        joining.judge_folder = self._judge
 
     def watch(self, saved: Accounted) -> None:
         """The replica has loaded a folder beside which other hosts were up, and which has been away for long."""
@@ -43,11 +48,13 @@ class OutlivedFolder:
         if prune_point or any(now and origin in self._writers for origin, _, now in frontiers):
             self._writers = {}  # it continues the same history, and knows the removals if anybody does
         else:
+            self._until_ns = self._until_ns or reading.mono_ns + _DIALS_NS
             self._strangers[member] = None
             self._judge(reading)
 
-    def _judge(self, reading: Reading) -> None:
+    def _judge(self, reading: Reading) -> bool:
         if self._writers and not self._joining.ready and self._joining.are_all_among(self._strangers):
             self._writers = {}
             self.is_outdated = True
             self._clear_upto(self._clear_version, reading)
+        return bool(self._writers) and reading.mono_ns < self._until_ns

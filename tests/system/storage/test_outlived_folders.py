@@ -9,8 +9,10 @@ from crdtcache.testing import Simulation, sleep
 AWAY_S = 200
 
 
-def cluster_of(hosts):
-    return Simulation(lambda cache: cache, hosts, path="cache", one_copy_per_host="process", join_timeout="1d")
+def cluster_of(hosts, seed=0):
+    return Simulation(
+        lambda cache: cache, hosts, seed=seed, path="cache", one_copy_per_host="process", join_timeout="1d"
+    )
 
 
 def found(sim, hosts):
@@ -34,6 +36,20 @@ def test_an_outlived_folder_revives_nothing(stop, other_is_first):
         assert found(sim, ["node-1", "node-2"]) == [["new"], ["new"]]
         sleep(10)
         assert "back without their disks" in str(sim.call("status", at="node-2")["conditions"])
+
+
+@pytest.mark.parametrize("seed", [0, 1, 4])
+def test_it_is_judged_although_a_ready_member_answers_before_the_other_seeds(seed):
+    with cluster_of(2, seed) as sim:
+        sim.call("set", "ended", 1, at="node-1")
+        sleep(2)
+        sim.fault("deploy", "node-1", AWAY_S)
+        sleep(10)
+        sim.call("delete", "ended", at="node-2")
+        sim.fault("power", "node-2", AWAY_S - 70, loses_disk=True)
+        sleep(AWAY_S - 8)
+        sim.settle()
+        assert found(sim, sim.hosts) == [[], []]
 
 
 @pytest.mark.parametrize(("away_s", "hosts", "loses_disk"), [(AWAY_S, 2, False), (40, 2, True), (AWAY_S, 3, True)])
