@@ -165,11 +165,12 @@ def test_a_start_that_never_became_ready_leaves_the_disk_as_old_as_it_was():
     assert not world["a"].joining.ready
 
 
-def test_an_idle_replica_saves_every_five_minutes_that_it_is_ready():
-    world = boot("ab", seeds=())
+@pytest.mark.parametrize(("hosts", "every_ms"), [(["a", "127.0.0.1"], 300_000), ("ab", 30_000)])
+def test_an_idle_replica_saves_that_it_is_ready_and_more_often_beside_other_hosts(hosts, every_ms):
+    world = boot(hosts, seeds=())
     persistence = world["a"].persistence
     persistence.checkpoint()
-    world.run(290_000, 500)
+    world.run(every_ms - 10_000, 500)
     assert not persistence.unsaved((0, 0))
     world.run(20_000, 500)
     assert persistence.unsaved((0, 0))
