@@ -42,7 +42,7 @@ def test_a_process_that_forgets_to_close_ends_clean_and_soon():
         import time
         from crdtcache import Node
         node = Node(["127.0.0.1:1"], listen="127.0.0.1:0").start()
-        node["a"] = 1
+        node.cached(key="a")(lambda: 1)()  # an unsent result fails no process, unlike an unsent change
         print(time.monotonic())
     """)
     assert time.monotonic() - float(last_line) < 8  # it waits for less than a second, and the timeout is ten
@@ -135,8 +135,8 @@ def test_neither_import_nor_constructor_loads_trio_or_asyncio():
         "node.cached(lambda x: x)(1); repr(node)\n"
         "print([name for name in ('trio', 'asyncio') if name in sys.modules])"
     )
-    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
-    assert done.stdout.strip() == "[]"
+    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=False)
+    assert (done.returncode, done.stdout.strip()) == (120, "[]")  # the node was never started, so nobody got its write
 
 
 def test_the_module_runs_too_and_loads_no_trio_for_it():
