@@ -109,7 +109,7 @@ class Adder:
         if pin and (guards or not expires):  # this stores nothing: it finds the key, or refuses the pin
             return self._writer.set(key, value, ttl, expires_at, (True, False, False), tags, pin)
         if not state.can_wait():
-            refuse_loop("set(if_absent=True), which waits for the region,", "await node.aset(...)")
+            refuse_loop("storing a missing key, which waits for the region,", "await node.aset(..., if_absent=True)")
         if presence.age_limit.get() is not None:  # the replica knows no `partition_ttl`
             delete = state.gate.wrap(WriteKind.CHANGE, lambda at: presence.delete_if_too_old(state.backend, own, at))
             state.change(delete, None, (own,))
