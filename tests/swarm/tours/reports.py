@@ -52,14 +52,17 @@ def no_call_reports_a_success_without_its_replica(tour):
     carts = tour.namespace(ttl="1h")
     token = tour.there.task(sessions.log_in("ada"))
     tour.there.post(carts.set("ada", "old"))
+    tour.there.post(tour.cached()(1))
     tour.outage(27)
     sleep(NOTICED_S)
     version = str(tour.there.task(node.set(tour.key, 1)))
-    raising = [tour.sessions.save(token, {"cart": 1}), tour.sessions.log_in("bob"), tour.cached().cache_clear()]
+    raising = [tour.sessions.save(token, {"cart": 1}), tour.sessions.log_in("bob")]
     raising += [lambda service: len(carts.of(service)), lambda service: list(carts.of(service).items())]
     calls = [tour.meanwhile(tour.here.task, call) for call in raising]
     tour.expect(tour.here.task(node.wait_seen(version, 0.2)), False)
     tour.expect(tour.here.task(tour.node.set(f"{tour.key}:ada", "new", tags=[tour.key])), None)
+    tour.database.row = "new"
+    tour.here.task(tour.cached().cache_clear())  # it is one queued write, which the waits below do not confirm
     for to in "one", "region", "majority", "all":
         tour.expect(bool(tour.here.task(node.wait_replicated(to=to, timeout=0.2))), False)
     tour.expect("host" in tour.here.task(_conditions))
@@ -68,6 +71,8 @@ def no_call_reports_a_success_without_its_replica(tour):
         tour.expect(tour.here.task(tour.node.fetch(tour.key, "default")), "default")
     tour.recover()
     tour.expect("host" not in tour.here.task(_conditions))
+    sleep(SPREAD_S)
+    tour.expect(tour.there.get(tour.cached()(1)), "new")
     tour.expect(tour.here.task(node.wait_seen(version)))
     tour.here.task(node.wait_replicated(to="region"))  # it may report the value that was not stored
     tour.expect(tour.here.task(node.wait_replicated(to="region")).why, "")
