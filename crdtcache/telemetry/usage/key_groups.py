@@ -17,7 +17,7 @@ from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
 from crdtcache.core.full_cache.evicted_keys import is_note
-from crdtcache.core.map.internal_keys import RESERVED, begins_with, cleared_namespace_of, named
+from crdtcache.core.map.internal_keys import RESERVED, begins_with, cleared_namespace_of, is_tag, named
 from crdtcache.core.spread import roll_call
 from crdtcache.core.wire.regional import key_region, plain_key_of
 from crdtcache.telemetry.redaction import token_start, without_tokens
@@ -66,7 +66,8 @@ def group_of(key: Any) -> Group:
         if is_note(key) or begins_with(key, roll_call.KEY[0]) or begins_with(key, RESERVED):
             return INTERNAL
         if (namespace := cleared_namespace_of(key)) is not None:
-            return Group(CLEARS, group_of((namespace,)).prefix)
+            # Each clear of a namespace comes with one of its tags.
+            return INTERNAL if is_tag(namespace) else Group(CLEARS, group_of((namespace,)).prefix)
         if (inner := plain_key_of(key) if key_region(key) is not None else named(key)) is not key:
             return group_of(inner)
         if key and key[0].__class__ is str and (function := _FUNCTION.match(key[0])):
