@@ -13,6 +13,7 @@ import pytest
 from crdtcache import MISSING, CounterError, Node
 from crdtcache.testing import FakeClock
 from tests.memory import MemoryCluster
+from tests.waiting import eventually
 
 
 class Stock:
@@ -325,3 +326,17 @@ def test_a_template_reaches_the_numbers_of_a_namespace(decorator):
     for number in 7, -7:
         getattr(node, decorator)("shop:book:{number}")(lambda number: None)(number)
     assert list(books) == [70]
+
+
+def test_own_tags_that_arrive_in_bulk_cause_no_event():
+    with MemoryCluster(2) as cluster:
+        here, there = cluster
+        heard = []
+        there.on("set", call=lambda event: heard.append(event.key))
+        double = here.cached(key="double:{number}", version=2)(lambda number: 2 * number)
+        cluster.cut(here, there)
+        keys = {double.key(number) for number in range(100) if double(number) == 2 * number}
+        cluster.heal()
+        assert cluster.converged()
+        eventually(lambda: keys <= set(heard))
+        assert set(heard) == keys
