@@ -98,6 +98,7 @@ class Adder:
         tags: Iterable[str],
         *,
         pin: bool,
+        is_owed: bool = True,
     ) -> Version | None:
         """Run the election of `set(if_absent=True)`, and return the version if it has won."""
         state = self._state
@@ -119,7 +120,7 @@ class Adder:
         options = self._options(TIMEOUTS.election_s)
         if pin:
             options.update(pin=True, confirm="region")
-        if not self._waiting.elect(key, Encoded(proposed, expires), None, **options):
+        if not self._waiting.elect(key, Encoded(proposed, expires), None, is_owed=is_owed, **options):
             return None
         if key_region(key) is not None:  # only the winner may invalidate the values of the other regions
             self._writer.set_stored(own, stored, expires, guards)

@@ -96,11 +96,16 @@ class Outsider:
         return not is_tested and (self._state.remote.exists or not self._is_of_one_machine())
 
     def _is_of_one_machine(self) -> bool:
-        """Whether the only seed is this node's own port on loopback, if any. It may be the last of its cache."""
+        """Whether this node may be the last of a cache on one machine, as on a laptop.
+
+        It is if its only seed is its own port, or if all seeds are on loopback and nothing else shows a service.
+        """
         settings = self._roles.settings
-        if not settings.peers:
-            return True
-        if callable(settings.peers) or len(seeds := parse_peers(settings.peers or ())) != 1:
+        if callable(settings.peers):
             return False
-        is_own = seeds[0].port == DEFAULT_PORT if settings.listen == "auto" else str(seeds[0]) == settings.listen
-        return is_own and seeds[0].loopback
+        seeds = parse_peers(settings.peers or ())
+        if not all(seed.loopback for seed in seeds):
+            return False
+        if settings.listen != "auto":
+            return all(str(seed) == settings.listen for seed in seeds)
+        return not (settings.secret or settings.tls) or all(seed.port == DEFAULT_PORT for seed in seeds)

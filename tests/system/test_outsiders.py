@@ -99,3 +99,29 @@ def test_a_disk_has_the_changes_and_a_node_that_was_never_started_has_not(tmp_pa
     peers = [f"127.0.0.1:{free_port()}"]
     assert job(f"Node({peers}, listen=None, path='{tmp_path}').start().delete('a')").returncode == 0
     assert job(f"Node({peers}, listen=None).delete('a')").returncode == 120
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("code", "status"),
+    [
+        ("assert cache.get_or_set('a', int) == 0", 0),
+        ("assert cache.setdefault('a', 1) == 1 == cache['a']", 0),
+        ("with cache.lock('report', 60): pass", 0),
+        ("with cache.lock('report', 60): cache.delete('a')", 120),
+        ("assert cache.add('code', 'used', 60)", 120),
+        ("cache.cached(key='a')(lambda: 1).refresh()", 120),
+    ],
+)
+def test_loads_and_locks_fail_no_job(code, status):
+    made = f"cache = Node(['127.0.0.1:{free_port()}'], listen=None, join_timeout=0.2, close_timeout=0.2).start()"
+    done = job(f"{made}\ncache.wait_ready(60)\n{code}\nprint('done')")
+    assert (done.returncode, done.stdout) == (status, "done\n"), done.stderr
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("secret", "status"), [("", 0), (f":{'0123456789abcdef' * 2}@", 120)])
+def test_a_lone_script_on_a_laptop_may_write(secret, status):
+    url = f"crdtcache://{secret}localhost:{free_port()}/shop?close_timeout=0.2"
+    done = job(f"crdtcache.connect('{url}').set('a', 1)")
+    assert done.returncode == status, done.stderr
