@@ -135,13 +135,15 @@ def results_of(cache, word):
     async def in_a_loop(number):
         return word
 
-    plain = cache.cached(key="plain:{number}")(lambda number: word)
+    plain = cache.cached(key="plain:{number}", ignore=["word"])(lambda number: word)
     return [
         plain(1),
         cache.cached(key=lambda number: ("made", number))(lambda number: word)(1),
-        cache.cached(key="stale:{number}", ttl=60, stale_ttl=60, tags=["books"])(lambda number: word)(1),
-        cache.cached_many(key="many:{numbers}")(lambda numbers: dict.fromkeys(numbers, word))([1])[1],
-        asyncio.run(cache.cached(key="async:{number}")(in_a_loop)(1)),
+        cache.cached(key="stale:{number}", ignore=["word"], ttl=60, stale_ttl=60, tags=["books"])(lambda number: word)(
+            1
+        ),
+        cache.cached_many(key="many:{numbers}", ignore=["word"])(lambda numbers: dict.fromkeys(numbers, word))([1])[1],
+        asyncio.run(cache.cached(key="async:{number}", ignore=["word"])(in_a_loop)(1)),
         plain.peek(1),
     ]
 

@@ -255,7 +255,7 @@ def test_each_head_with_each_number_of_bytes():
     assert sum(answered) > 180
 
 
-@pytest.mark.parametrize("depth", [63, 64, 65, 500])
+@pytest.mark.parametrize("depth", [63, 64, 65, 100])
 def test_nesting(depth):
     value = None
     for _ in range(depth):
@@ -263,6 +263,13 @@ def test_nesting(depth):
     packed = values.encode(value)
     assert compare(values.pack, value, None) == compare(values.decode, packed) == (depth <= 64)
     assert packed == b"\x01" + b"\x91" * depth + b"\xc0"
+
+
+def test_a_stored_value_beyond_the_limit_of_depth_stays_readable():
+    value = values.decode(Packed(b"\x01" + b"\x91" * 500 + b"\xc0"))
+    for _ in range(500):
+        [value] = value
+    assert value is None
 
 
 @pytest.mark.parametrize("size", [4_090, 4_091, 4_092, 65_535, 65_536])
