@@ -44,6 +44,8 @@ def content_of(replica: Replica) -> bytes:
             add(len(part))
             for each in part:
                 walk(each)
+        elif kind is frozenset:  # a value, as a tuple is
+            walk(tuple(sorted(part)))
         elif isinstance(part, int):  # of an enumeration
             add(int(part))
         elif kind in _FUNCTIONS or isinstance(part, Iterator):  # an iterator has nothing left, see `_nothing_left`
