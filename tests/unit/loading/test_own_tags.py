@@ -340,3 +340,15 @@ def test_own_tags_that_arrive_in_bulk_cause_no_event():
         assert cluster.converged()
         eventually(lambda: keys <= set(heard))
         assert set(heard) == keys
+
+
+@pytest.mark.parametrize("clears_itself", [True, False])
+def test_the_first_clear_ends_imported_values_that_were_hits(clears_itself):
+    with MemoryCluster(2) as cluster:
+        here, there = [node.cached(key="price:{item}")(lambda item: "loaded") for node in cluster]
+        cluster[1].set_many({"price:tea": "imported", "price:rice": "imported"})
+        assert cluster.converged()
+        assert [here("tea"), here("tea"), here("rice")] == ["imported"] * 3
+        (here if clears_itself else there).cache_clear()
+        assert cluster.converged()
+        assert [here("tea"), here("rice")] == ["loaded"] * 2
