@@ -60,8 +60,8 @@ def test_a_member_stays_a_member_without_register(cache, member, each_encoder):
 
 
 def test_a_member_whose_class_nobody_can_find_is_refused_but_a_function_learns_it(cache):
-    local = enum.StrEnum("Local", ["ON"])
-    with pytest.raises(EncodeError, match=r"value\[0\] is a .*Local.*register"):
+    local = enum.StrEnum("UnnamedSwitch", ["ON"])
+    with pytest.raises(EncodeError, match=r"value\[0\] is a .*UnnamedSwitch.*register"):
         cache["switches"] = [local.ON]
     switch = cache.cached(key="switch")(lambda: local.ON)
     assert switch() is switch.peek() is local.ON
