@@ -50,7 +50,10 @@ def test_the_workers_of_a_reload_handle_each_event_once(direction, last_release,
         for worker in workers:
             assert worker("node.wait_ready(60)")
             worker(SUBSCRIBE)
-        for worker in workers:  # 0.13.0 learns of its duty with the next status of the replica
+        # The worker of 0.13.0 learns of its duty with the next status of the replica.
+        old = workers[trees.index(last_release)]
+        eventually(lambda: old("node._state.cluster.handler_candidates()"))
+        for worker in workers:
             eventually(lambda worker=worker: worker("node.set('job', 1) and node.get('n:job')"))
         workers[1](f"node.set_many(dict.fromkeys({KEYS}, 1)) and 0")
         counts = f"[node.get(f'n:{{key}}') for key in {KEYS}]"
