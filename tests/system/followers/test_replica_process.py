@@ -235,10 +235,10 @@ def test_a_worker_calls_the_function_in_peers_runs_handlers_and_logs_for_the_rep
             print(cache.wait_ready(60), cache.get("session"))
             eventually(lambda: "far (default) is connected" in lines)
             cache.set_many(dict.fromkeys(range(64), 1))
-            eventually(lambda: events)
-            print(len(events) < 64)  # the other host has its share
+            eventually(lambda: {{event.key for event in events}} >= set(range(64)))  # the other host has no handler
+            print(sum(event.key != "session" for event in events))
         """
-        assert run(host, code) == ["True", "Ada", "True"]
+        assert run(host, code) == ["True", "Ada", "64"]
 
 
 def test_a_worker_logs_a_traceback_of_the_replica_as_a_traceback(caplog):
