@@ -93,15 +93,15 @@ def test_a_refresh_ends_quietly_if_the_value_of_another_node_has_just_come(node,
 def test_a_function_that_needs_its_caller_never_runs_inside_the_refresh_of_another(node, clock, caplog, tags, caught):
     runs = []
 
-    @node.cached(key="inner", ttl=5, tags=tags, background=False)
-    def inner():
+    @node.cached(key="inner:{number}", ttl=600, tags=tags, background=False)
+    def inner(number):
         runs.append(place())
         return len(runs)
 
     @node.cached(key="outer", ttl=10, stale_ttl=60, soft_timeout=LIMIT_S, background=True)
     def outer():
         try:
-            return inner()
+            return inner(len(runs))  # a miss, although the former part has not expired
         except caught:
             return "fallback"
 
@@ -129,15 +129,15 @@ def test_nor_does_such_a_refresh_get_the_hit_of_another_tenant(node, clock):
 def test_nor_does_it_run_in_a_task_group_of_such_a_refresh(node, clock, caplog):
     runs = []
 
-    @node.cached(key="inner", ttl=5, background=False)
-    async def inner():
+    @node.cached(key="inner:{number}", ttl=600, background=False)
+    async def inner(number):
         runs.append(1)
         return len(runs)
 
     @node.cached(key="outer", ttl=10, stale_ttl=60, soft_timeout=LIMIT_S, background=True)
     async def outer():
         async with asyncio.TaskGroup() as group:
-            task = group.create_task(inner())
+            task = group.create_task(inner(len(runs)))
         return task.result()
 
     async def main():
