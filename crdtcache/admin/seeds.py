@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import lru_cache
+
 from crdtcache.config.addresses import Address, parse_peers
 from crdtcache.config.settings import Settings
 from crdtcache.core.clock import Reading
@@ -10,10 +12,12 @@ from crdtcache.core.members.redial import AddressBook
 from crdtcache.core.replica import Replica
 from crdtcache.telemetry.hosts import Seed
 
+_parsed = lru_cache(maxsize=16)(parse_peers)  # a replica looks at its seeds every second
+
 
 def given_seeds(settings: Settings) -> list[Address]:
     """The entries of `peers=`. Those of a function are not known here."""
-    return parse_peers(settings.peers) if isinstance(settings.peers, list) else []
+    return [*_parsed(tuple(settings.peers))] if isinstance(settings.peers, list) else []
 
 
 def addresses_of(seed: Address, book: AddressBook) -> list[str]:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import socket
 import time
 from collections.abc import Iterator
+from functools import cached_property
 from typing import TYPE_CHECKING, Final
 
 from crdtcache.admin.seeds import addresses_of, given_seeds
@@ -83,6 +84,7 @@ class SetupConditions:
             )
             yield Condition("own-seeds", "", text)
 
+    @cached_property
     def _fixed_listen(self) -> Address | None:
         """The address of `listen=`, if that has a port of its own."""
         listen = self._roles.settings.listen
@@ -91,7 +93,7 @@ class SetupConditions:
 
     def _of_loopback(self, replica: Replica) -> Iterator[Condition]:
         """No seed is this replica, and one with its port refuses calls: probably the outer address of this host."""
-        listen = self._fixed_listen()
+        listen = self._fixed_listen
         if listen is None or not listen.loopback or self._roles.settings.advertise:
             return
         seeds = {
@@ -131,7 +133,7 @@ class SetupConditions:
         is_alike = (peer.region, peer.zone) == (profile.region, profile.zone)
         if not (peer.connected and peer.address and is_alike and host_of(peer.address) == host_of(profile.advertise)):
             return False
-        if (listen := self._fixed_listen()) is not None and peer.address.endswith(f":{listen.port}"):
+        if (listen := self._fixed_listen) is not None and peer.address.endswith(f":{listen.port}"):
             # It has the port of this replica. On a laptop, any process may take that before the development server.
             return str(listen) != f"localhost:{own_port(profile.cluster)}" or "-replica-" in peer.name
         contact = replica.links.directory.book.addresses.get(peer.address)

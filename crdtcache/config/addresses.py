@@ -10,6 +10,7 @@ import ipaddress
 import re
 import zlib
 from collections.abc import Iterable
+from functools import lru_cache
 from typing import NamedTuple
 
 from crdtcache.config.host_defaults import WORKER
@@ -38,10 +39,7 @@ class Address(NamedTuple):
     @property
     def ip(self) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
         """The literal address, or None where `host` is a name."""
-        try:
-            return ipaddress.ip_address(self.host)
-        except ValueError:
-            return None
+        return _literal_ip(self.host)
 
     @property
     def loopback(self) -> bool:
@@ -55,6 +53,14 @@ class Address(NamedTuple):
     def wildcard(self) -> bool:
         """Whether it means all addresses of this machine. Nodes can listen there, but not call it."""
         return self.host == ANY or (self.ip is not None and self.ip.is_unspecified)
+
+
+@lru_cache(maxsize=1_024)  # a replica looks at its seeds every second
+def _literal_ip(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
+    try:
+        return ipaddress.ip_address(host)
+    except ValueError:
+        return None
 
 
 def parse(text: object, what: str, *, lowest_port: int = 1) -> Address:

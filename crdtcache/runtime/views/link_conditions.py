@@ -31,15 +31,15 @@ _FAULTS: Final = {
 }
 
 
-def bad_links_of(replica: Replica, now_ns: int) -> list[Condition]:
+def bad_links_of(replica: Replica, peers: list[Peer], now_ns: int) -> list[Condition]:
     """A condition for each other region whose link is bad, and for each such neighbour. Hold the lock."""
     by_region: dict[str, list[Peer]] = {}
-    for peer in replica.report.peers(now_ns):
+    for peer in peers:
         # The condition "region" reports a region whose members are all down.
         if peer.silent_ms is not None and (peer.connected or peer.standing != "down"):
             by_region.setdefault(peer.region, []).append(peer)
     neighbours = by_region.pop(replica.profile.region, [])
-    texts = {region: _region_text(replica, region, peers, now_ns) for region, peers in sorted(by_region.items())}
+    texts = {region: _region_text(replica, region, there, now_ns) for region, there in sorted(by_region.items())}
     found = [Condition("link", region, text) for region, text in texts.items() if text]
     return [*found, *_unlinked_neighbours(replica, neighbours), *_slow_neighbour(replica, neighbours)]
 

@@ -27,12 +27,11 @@ _ONE_SILENT: Final = 10  # one unreachable seed is reported after this multiple 
 _MOST_NAMED: Final = 3
 
 
-def isolation_of(replica: Replica, now_ns: int) -> list[Condition]:
+def isolation_of(replica: Replica, peers: list[Peer], now_ns: int) -> list[Condition]:
     """The conditions that say that `replica` cannot reach other hosts, a region or a seed. The caller holds the lock.
 
     The list is empty for a replica without any link. The driver reports that case, with the error of its last dial.
     """
-    peers = replica.report.peers(now_ns)
     if not any(peer.connected for peer in peers):
         return []
     book = replica.links.directory.book
@@ -96,10 +95,10 @@ def slow_hosts_of(replica: Replica) -> list[Condition]:
     return [Condition("slow-host", name, f"{name} {text}") for name in replica.slow_hosts.names()]
 
 
-def misspelt_regions_of(replica: Replica) -> list[Condition]:
+def misspelt_regions_of(replica: Replica, peers: list[Peer]) -> list[Condition]:
     """The condition that a peer has this replica's region in another spelling. The caller holds the lock."""
     own = replica.profile.region
-    others = {peer.region for peer in replica.report.peers(with_lag=False) if peer.connected} - {own}
+    others = {peer.region for peer in peers if peer.connected} - {own}
     text = "count as two regions, so a user may miss their own writes: spell region= alike on all hosts of a region"
     return [
         Condition("url", other, f"{own!r} and {other!r} {text}")
