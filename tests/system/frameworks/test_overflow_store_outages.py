@@ -20,7 +20,7 @@ from urllib.request import HTTPCookieProcessor, ProxyHandler, build_opener
 
 import pytest
 
-from tests.redis_servers import frozen, redis_cluster, replicated
+from tests.redis_servers import frozen, redis_cluster
 from tests.system.followers.support import replicas_in
 from tests.system.frameworks.stage import LIMIT_S, Host
 from tests.waiting import eventually
@@ -36,6 +36,11 @@ def end_replicas(folder):
             os.kill(replica, signal.SIGKILL)
 
 
+def sessions_in(servers):
+    """The names of the records that hold sessions. The others hold their tags."""
+    return {name for each in servers for name in each.client.keys() if b"user" in each.client.get(name)}  # noqa: SIM118
+
+
 @pytest.mark.parametrize("sharing", ["process", "true"] if OUTAGES > 1 else ["process"])
 def test_no_user_is_logged_out(tmp_path, sharing):
     browsers, over = (
@@ -48,13 +53,16 @@ def test_no_user_is_logged_out(tmp_path, sharing):
             return json.load(answer)
 
     def browse(first):
-        for user in itertools.cycle(range(first, USERS, AT_ONCE)):
-            assert ask(user, "me") == {"user": str(user)}, site.said()
-            if over.wait(0.1):
-                return
+        try:
+            for user in itertools.cycle(range(first, USERS, AT_ONCE)):
+                assert ask(user, "me") == {"user": str(user)}, site.said()
+                if over.wait(0.1):
+                    return
+        finally:
+            over.set()
 
     with ExitStack() as stack:
-        servers = stack.enter_context(redis_cluster("--cluster-node-timeout", "4000", replicas=True))
+        servers = stack.enter_context(redis_cluster("--cluster-node-timeout", "600000", replicas=True))
         folder = stack.enter_context(tempfile.TemporaryDirectory(ignore_cleanup_errors=True))
         stack.callback(end_replicas, folder)
         variables = {"CRDTCACHE_OVERFLOW": servers[0].url, "CRDTCACHE_MAXSIZE": str(IN_MEMORY), "TMPDIR": folder}
@@ -62,7 +70,7 @@ def test_no_user_is_logged_out(tmp_path, sharing):
         site = stack.enter_context(Host(GUNICORN.split(), folder=tmp_path, **variables)).up()
         for user in range(USERS):
             ask(user, f"log_in?user={user}")
-        eventually(lambda: sum(server.client.dbsize() for server in servers[:3]) >= USERS - IN_MEMORY)
+        eventually(lambda: len(sessions_in(servers[:3])) >= USERS - IN_MEMORY)
         visits = stack.enter_context(ThreadPoolExecutor(AT_ONCE)).map(browse, range(AT_ONCE))
         stack.callback(over.set)
         for _ in range(OUTAGES):
@@ -71,8 +79,11 @@ def test_no_user_is_logged_out(tmp_path, sharing):
                     freeze.enter_context(frozen(server.process))
                 time.sleep(3)
             time.sleep(2)
-        replicated(servers)
+        # The visits evict each session. A failover loses a record that only the primary has.
+        eventually(lambda: len(sessions_in(servers[:3])) == USERS or over.is_set())
+        eventually(lambda: sessions_in(servers[:1]) <= set(servers[3].client.keys()))
         servers[0].kill()
+        servers[3].client.execute_command("CLUSTER", "FAILOVER", "TAKEOVER")
         eventually(lambda: servers[3].client.role()[0] == b"master")
         over.set()
         list(visits)
