@@ -88,6 +88,7 @@ def _extend_by_a_write(operations, key, entry, expires_at, reading):
 
 
 _LOCKS = ("a holder keeps its lock", "a lock has one holder")
+_OLD_ROWS = ("a confirmed invalidation holds", "an invalidation beats an older load")
 _STALE = ("a revoked value ends in time",)
 _LOSSES = ("a value in use stays", "a user stays logged in", "a code is redeemed once", "increments add up")
 
@@ -107,11 +108,13 @@ BUGS = {
         "crdtcache.cache.adding.Adder.needs_election",
         lambda _: False,
         ("a plain add has one winner in its region",),
+        suited.claims_in_one_region,
     ),
     "job-asks-only-its-region": Bug(
         "crdtcache.runtime.waits.wait_replicated.AckWait._depends_on",
         lambda wait, member: member.record.region == wait._region,
         ("a job has one winner in all regions",),
+        suited.elects_in_two_regions,
     ),
     "load-survives-clear": Bug(
         "crdtcache.contrib.adapter.Adapter._clear_beginning",
@@ -134,31 +137,31 @@ BUGS = {
     "clear-deletes-known-results": Bug(
         "crdtcache.loading.functions.groups.clear",
         _delete_known_results,
-        ("an invalidation beats an older load",),
+        _OLD_ROWS,
         suited.changes_by("cleared"),
     ),
     "set-undoes-delete": Bug(
         "crdtcache.loading.fills.Fills._if_recent",
         lambda *_: None,
-        ("an invalidation beats an older load",),
+        _OLD_ROWS,
         suited.changes_by("fill"),
     ),
     "result-outlives-its-part": Bug(
         "crdtcache.loading.misses.run_and_store.depend_on_loads",
         lambda *_: None,
-        ("an invalidation beats an older load",),
+        _OLD_ROWS,
         suited.changes_by("nested"),
     ),
     "invalidation-misses-other-release": Bug(
         "crdtcache.loading.invalidations.Invalidations.end_other_releases",
         lambda *_, **__: None,
-        ("an invalidation beats an older load",),
+        _OLD_ROWS,
         suited.changes_by("release"),
     ),
     "dogpile-stores-invalidated-load": Bug(
         "crdtcache.contrib.dogpile._Loads.began",
         lambda *_: None,
-        ("an invalidation beats an older load",),
+        _OLD_ROWS,
         suited.loads_by_dogpile,
     ),
     "deploy-loses-workers-values": Bug(
@@ -241,20 +244,20 @@ BUGS = {
     "copy-outlives-its-delete": Bug(
         "crdtcache.core.table.native.NativeTable.share_change",
         _keep_the_copy,
-        ("the later write wins", "a log-out is final", "an invalidation beats an older load", *_STALE),
+        ("the later write wins", "a log-out is final", *_OLD_ROWS, *_STALE),
         suited.shares_memory,
     ),
     "ack-leaves-the-former-value": Bug(
         "crdtcache.core.map.lwwmap.LWWMap._hide_all_before",
         lambda *_: None,
-        ("a confirmed write holds", "the later write wins"),
+        ("a confirmed write holds",),
         bool,
         "close_writes",
     ),
     "slow-clock-undoes-invalidation": Bug(
         "crdtcache.core.map.lwwmap.LWWMap.note_change",
         lambda *_: None,
-        ("an invalidation beats an older load",),
+        ("a confirmed invalidation holds",),
         bool,
         "close_invalidations",
     ),

@@ -28,7 +28,7 @@ from tests.swarm import (
 )
 from tests.swarm.clients import AT_THE_END, Clients
 from tests.swarm.plan import NOTED_TTL, OF_LINKS, RESTARTS, Fault, Plan, Request, SetUp, region_of
-from tests.swarm.workloads import WORKLOADS, permissions, sessions, times, tokens
+from tests.swarm.workloads import WORKLOADS, elections, permissions, sessions, times, tokens
 
 # The share of the plans that may have each kind.
 _KINDS = {
@@ -137,6 +137,9 @@ def _random_faults(seed: int) -> Plan:
     steps += scenes.requests(Clients(Random(f"{seed} scenes"), set_up, faults), faults)
     steps += scenes.beside_a_far_reader(Clients(Random(f"{seed} far reader"), set_up, faults))
     steps += next_requests.requests(Clients(Random(f"{seed} next requests"), set_up, faults))
+    voters = Random(f"{seed} elections")
+    if voters.random() < elections.SHARE:
+        steps += elections.requests(Clients(voters, set_up, faults))
     return Plan.of(seed, set_up, steps)
 
 

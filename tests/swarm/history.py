@@ -56,6 +56,8 @@ class Call:
         """Whose acks it has awaited: those of its "region", or of "all"."""
         if self.skips_nobody:
             return self.args[3]
+        if self.name in ("claim", "elect") and self.result:
+            return "all" if self.name == "elect" else "region"
         waits = self.name in (*WAITING, "redeem") or (self.is_confirmed and self.name in ("put", "incr"))
         return "region" if self.ok and waits else None
 

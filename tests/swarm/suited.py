@@ -27,6 +27,14 @@ def outlives_a_lock(plan: Plan) -> bool:
     return not _calls(plan, "clear") and sum(takes > ttl and not renew for _, ttl, renew, _, takes in holds) > 2
 
 
+def claims_in_one_region(plan: Plan) -> bool:
+    return _calls(plan, "claim") and len(plan.set_up.regions) == 1 and not _calls(plan, "clear")
+
+
+def elects_in_two_regions(plan: Plan) -> bool:
+    return _calls(plan, "elect") and len(plan.set_up.regions) > 1 and not _calls(plan, "clear")
+
+
 def clears_by_django(plan: Plan) -> bool:
     """Whether a clear overtakes the first load after the clear before it, and a read follows before the next one."""
     steps = [step for step in plan.steps if isinstance(step, Request) and step.key == "django-row" and step.at >= 0]

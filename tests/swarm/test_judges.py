@@ -39,7 +39,10 @@ UNLESS_CUT_OFF = {
     "a user stays logged in": [LOG_IN, call(1.1, 2, "visit")],
     "the next request sees a save": [LOG_IN, call(2, 1, "save", 1, result=True), call(3, 2, "visit", result=0)],
     "a log-out is final": [LOG_IN, call(2, 1, "log_out", False), call(3, 2, "visit", result=0)],
-    "an invalidation beats an older load": [call(1, 1, "change", result=1), call(2, 2, "load", result=(0, 0))],
+    "a confirmed invalidation holds": [call(1, 1, "change", result=1), call(2, 2, "load", result=(0, 0))],
+    "a plain add has one winner in its region": [call(1, 1, "claim", result=True), call(1, 2, "claim", result=True)],
+    "a plain add has a winner": [call(20, 1, "claim", result=False), call(20, 2, "claim", result=False)],
+    "a job has a winner": [call(20, 1, "elect", result=False), call(20, 2, "elect", result=False)],
     "a clear beats an older load": [call(1, 1, "clear", result=1), call(2, 2, "load", result=(0, 0))],
     "a lock has one holder": [hold(1, 1, takes=4), hold(2, 2)],
     "a free lock is granted": [call(20, 2, "hold", 30, False, 0, 0)],
@@ -48,6 +51,7 @@ UNLESS_CUT_OFF = {
     "increments add up": [INCR, call(20, 2, "count", result=0)],
 }
 ALWAYS = {
+    "a job has one winner in all regions": [call(1, 1, "elect", result=True), call(1, 2, "elect", result=True)],
     "fencing tokens rise": [hold(1, 1, token=7), hold(3, 2, token=7)],
     "a revoked value ends in time": [call(1, 1, "revoke", result=1), call(5.6, 2, "authorize", result=(0, 0))],
     "a lock expires": [hold(1, 2, takes=31)],
@@ -275,7 +279,7 @@ def test_a_paused_replica_may_ignore_its_followers_only_while_it_waits_for_a_pee
     change = replace(call(at, 1, "change", result=1), worker=1)
     troubles = [Trouble("stall", "eu-1", 4, 8, process=0), *[Trouble("cut", "eu-2", 5, 20)] * is_cut_off]
     found = broken([change, call(at + 0.02, 1, "load", result=(0, 0))], *troubles, one_copy_per_host=True, workers=2)
-    assert found == ([] if is_exempt else ["an invalidation beats an older load"])
+    assert found == ([] if is_exempt else ["a confirmed invalidation holds"])
 
 
 @pytest.mark.parametrize(("rival_at", "must_wait"), [(1.02, False), (1.6, True)])
@@ -469,7 +473,7 @@ def test_an_increment_may_wait_at_a_paused_replica_until_that_goes_on(counted_at
 def test_only_the_row_of_an_overlapped_save_may_stay_and_only_until_its_recheck(how, second_at, read_at, is_exempt):
     changes = [call(1, 1, "change", how, result=1), call(second_at, 2, "change", how, result=2)]
     rules = broken([*changes, call(read_at, 3, "load", how, result=(1, 1.006))])
-    assert rules == ([] if is_exempt else ["an invalidation beats an older load"])
+    assert bool(rules) != is_exempt
 
 
 @pytest.mark.parametrize(
@@ -511,8 +515,30 @@ def test_a_wrong_clock_does_not_exempt_a_confirmed_write():
     assert broken([call(1, 1, "put", "old", None, "one"), *later], skew) == []
 
 
-@pytest.mark.parametrize(("regions", "after_s"), [(("eu",), 0.02), (("eu", "us"), 0.6)])
-def test_a_wrong_clock_does_not_exempt_a_confirmed_invalidation(regions, after_s):
-    skew = Trouble("skew", "eu-1", 0, 30, by=-0.2)
-    calls = [call(1, 1, "change", result=1), call(1 + after_s, 2, "load", result=(0, 0.99))]
-    assert broken(calls, skew, regions=regions) == ["an invalidation beats an older load"]
+SLOW_CLOCK = Trouble("skew", "eu-1", 0, 30, by=-0.2)
+CHANGE = call(1, 1, "change", result=1)
+
+
+@pytest.mark.parametrize("regions", [("eu",), ("eu", "us")])
+@pytest.mark.parametrize("faults", [[], [Trouble("cut", "eu-3", 0, 30)]], ids=["calm", "cut"])
+def test_neither_a_clock_nor_a_third_host_exempts_a_confirmed_invalidation(regions, faults):
+    calls = [call(0.985, 2, "load", result=(0, 0.99)), CHANGE, call(1.02, 2, "load", result=(0, 0.99))]
+    assert broken(calls, SLOW_CLOCK, *faults, n=5, regions=regions) == ["a confirmed invalidation holds"]
+
+
+@pytest.mark.parametrize(
+    ("read_at", "faults", "is_exempt"),
+    [
+        (1.1, [], True),
+        (1.6, [], False),
+        (5, [Trouble("cut", "us", 0.999, 6)], True),
+        (12, [Trouble("cut", "us", 0.999, 6)], False),
+        (12, [Trouble("crash", "us-1", 1.01, 2)], True),
+        (12, [Trouble("crash", "eu-2", 5, 6)], False),
+    ],
+)
+def test_a_host_that_has_confirmed_nothing_must_end_its_older_row_when_it_can(read_at, faults, is_exempt):
+    abroad = replace(call(0.985, 1, "load", result=(0, 0.99)), host="us-1")
+    calls = [abroad, CHANGE, call(read_at, 1, "load", result=(0, 0.99))]
+    rules = broken(calls, SLOW_CLOCK, *faults, regions=("eu", "us"))
+    assert rules == ([] if is_exempt else ["an invalidation beats an older load"])

@@ -110,7 +110,7 @@ def test_a_get_or_set_that_stores_nothing_is_found(monkeypatch):
 
 def test_an_invalidated_value_of_that_key_is_found(monkeypatch):
     monkeypatch.setattr("crdtcache.contrib._shared.internals.Internals.has_changed", lambda *_: False)
-    assert loads_after_key_gc().violation.rule == "an invalidation beats an older load"
+    assert loads_after_key_gc().violation.rule == "a confirmed invalidation holds"
 
 
 def test_a_miss_hides_no_wrong_value():
@@ -120,4 +120,4 @@ def test_a_miss_hides_no_wrong_value():
     calls = [call(1, "load", (0, 1)), call(3, "load", (0, 3)), call(5, "change", 1), call(7, "load", (0, 3))]
     outcome = Outcome(Plan(0, SetUp(), ()), calls, troubles=[], log=[], checks_of_tours=[], ends=[])
     assert [miss.rule for miss in outcome.misses] == ["a result is reused"]
-    assert outcome.violation.rule == "an invalidation beats an older load"
+    assert outcome.violation.rule == "a confirmed invalidation holds"

@@ -117,6 +117,16 @@ async def redeem(service, key):
     return await service.node.aadd(key, True, ttl="1h", confirm="region")
 
 
+async def claim(service, key, how):
+    if how == "if-absent":
+        return await service.node.aset(key, True, if_absent=True) is not None
+    return await service.node.aadd(key, True)
+
+
+async def elect(service, key):
+    return await service.node.aadd(key, True, ttl="1h", confirm="all")
+
+
 async def incr(service, key, amount):
     await service.node.aincr(key, amount)
 

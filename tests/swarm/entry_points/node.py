@@ -270,6 +270,16 @@ def redeem(service, key):
     return service.node.add(key, True, ttl="1h", confirm="region")
 
 
+def claim(service, key, how):
+    if how == "if-absent":
+        return service.node.set(key, True, if_absent=True) is not None
+    return service.node.add(key, True)
+
+
+def elect(service, key):
+    return service.node.add(key, True, ttl="1h", confirm="all")
+
+
 def issue(service, key, token):
     service.node.set(key, token)
 

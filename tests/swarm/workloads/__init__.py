@@ -2,9 +2,21 @@
 
 from __future__ import annotations
 
-from tests.swarm.workloads import codes, counters, jobs, loads, locks, permissions, sessions, times, tokens, values
+from tests.swarm.workloads import (
+    codes,
+    counters,
+    elections,
+    jobs,
+    loads,
+    locks,
+    permissions,
+    sessions,
+    times,
+    tokens,
+    values,
+)
 
 WORKLOADS = (values, sessions, loads, permissions, locks, codes, counters)
 """Those of which a plan draws some."""
 
-JUDGES = (*WORKLOADS, jobs, times, tokens)
+JUDGES = (*WORKLOADS, elections, jobs, times, tokens)

@@ -17,11 +17,9 @@ def requests(clients):
 
 
 def checks(calls, promises):
-    clears = named(calls, "clear")
     for key in sorted({call.key for call in named(calls, "redeem")}):
         tries = named(calls, "redeem", key=key)
-        claims = [tries[0], *(call for call in tries if call.result)]  # a clear beats each one that has not seen it
-        if any(promises.may_remove(clear, claim, tries[-1]) for clear in clears for claim in claims):
+        if may_be_cleared(tries, calls, promises):
             continue
         if tries[-1].ok and all(_gets_an_answer(call, promises) for call in tries):
             yield Check("a code has a winner", any(call.result for call in tries), tuple(tries))
@@ -29,8 +27,14 @@ def checks(calls, promises):
         if first.ok and _gets_an_answer(first, promises) and all(each.began > first.ended for each in later):
             yield Check("a fresh code is accepted", bool(first.result), (first,))
         for winner, other in permutations(tries, 2):
-            if winner.result and _excludes(winner, other, promises):
+            if winner.result and excludes(winner, other, promises):
                 yield Check("a code is redeemed once", not other.result, (winner, other))
+
+
+def may_be_cleared(tries, calls, promises):
+    """Whether a clear may have freed the key of `tries`. It beats each one that has not seen it."""
+    claims = [tries[0], *(call for call in tries if call.result)]
+    return any(promises.may_remove(clear, claim, tries[-1]) for clear in named(calls, "clear") for claim in claims)
 
 
 def _gets_an_answer(call, promises):
@@ -41,7 +45,8 @@ def _gets_an_answer(call, promises):
     return troubles in ([], [promises.lone_outage(call.began, call.ended)])
 
 
-def _excludes(winner, other, promises):
+def excludes(winner, other, promises):
+    """Whether `other` must lose to `winner`."""
     begin = min(winner.began, other.began)
     end = max(winner.ended, other.ended)
     together = promises.neighbours(winner, other, begin, end) and promises.clock_error(end) < 1

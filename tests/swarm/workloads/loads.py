@@ -9,10 +9,11 @@ from __future__ import annotations
 from tests.swarm.clients import entry_point_of
 from tests.swarm.entry_points import ENTRY_POINTS
 from tests.swarm.history import Check, answered, named
-from tests.swarm.plan import KILLS, PARTITION_TTL, region_of
+from tests.swarm.plan import KILLS, PARTITION_TTL, RESTARTS, region_of
 from tests.swarm.promises import SPREAD_S
 
 _RULES = {"change": "an invalidation beats an older load", "clear": "a clear beats an older load"}
+_CONFIRMED = _RULES | {"change": "a confirmed invalidation holds"}
 CLEARING = {"namespace", "cleared"}  # the loaders whose `change` ends all rows
 _RECHECKED_S = 1.25  # a second after the save, and the way of the delete
 
@@ -51,34 +52,64 @@ def sharing_invalidations(loaders, loader):
 def checks(calls, promises):
     for read in answered(calls, "load"):
         yield from reuses(read, calls, promises)
-        revision, queried = read.result
+        sources = _sources(read, calls)
         for change in answered(calls, "change", "clear", key=read.key):
-            is_a_tie = _may_await_a_repeat(read, change, queried, promises)
-            if change.name == "change" and _awaits_a_recheck(read, change, calls):
-                continue
-            if promises.must_see(read, change) and not is_a_tie:
-                yield Check(_RULES[change.name], revision >= change.result, (change, read))
-            elif read.args[1:2] == ("fill",):
-                continue  # a worker without a lease serves what it has set itself
-            elif promises.must_see_or_miss(read, change) and not is_a_tie and not joins_a_run(read, calls):
-                yield Check("no result is kept without a lease", revision >= change.result, (change, read))
+            if _is_confirmed(change, read, sources, promises):
+                yield Check(_CONFIRMED[change.name], read.result[0] >= change.result, (change, read))
+            elif not _may_await_a_repeat(read, change, sources, promises):
+                yield from _once_it_has_spread(change, read, calls, promises)
 
 
-def _may_await_a_repeat(read, change, queried, promises):
-    """Whether the host of a load that the clocks have put after `change` may not have ended it yet.
+def _sources(read, calls):
+    """The calls that may have queried the row of `read`."""
+    related = named(calls, "load", "change", key=read.key)
+    queriers = [call for call in related if call.name == "load" or _is_a_save(call)]
+    return [call for call in queriers if call.began <= read.result[1] <= call.ended] or [read]
 
-    That is never so once all hosts have confirmed `change` (core/RULES.md, A6).
+
+def _is_a_save(call):
+    return call.name == "change" and call.args[1:] == ("written",)
+
+
+def _is_confirmed(change, read, sources, promises):
+    """Whether `read` began after its host, and the one that its row is from, had confirmed `change`.
+
+    The row of a save is a written value. As any such value, it must have been confirmed before `change` began.
     """
-    if not 0 <= change.began - queried <= 2 * promises.clock_error(change.ended):
+    return promises.follows(read, change) and all(
+        promises.follows(change, source) if _is_a_save(source) else promises.has_confirmed(source.host, change)
+        for source in sources
+    )
+
+
+def _once_it_has_spread(change, read, calls, promises):
+    """The checks of a `change` that has not waited for those hosts."""
+    if change.name == "change" and _awaits_a_recheck(read, change, calls):
+        return
+    holds = read.result[0] >= change.result
+    is_its_own = read.args[1:2] == ("fill",) or joins_a_run(read, calls)  # a worker serves these without a lease
+    if promises.must_see(read, change):
+        yield Check(_RULES[change.name], holds, (change, read))
+    elif promises.must_see_or_miss(read, change) and not is_its_own:
+        yield Check("no result is kept without a lease", holds, (change, read))
+
+
+def _may_await_a_repeat(read, change, sources, promises):
+    """Whether the clocks may have put the query after `change`, and its host may not have ended the result yet.
+
+    That host does so when `change` reaches it, unless it is lost before (core/RULES.md, A6).
+    """
+    if not 0 <= change.began - read.result[1] <= 2 * promises.clock_error(change.ended):
         return False
-    if all(promises.has_confirmed(host, change) for host in promises.hosts):
-        return False
-    return read.began < change.ended + SPREAD_S or bool(promises.troubles(change.began, read.ended))
+    if read.began < change.ended + SPREAD_S or promises.troubles(read.began - SPREAD_S, read.ended):
+        return True
+    restarts = [each for each in promises.troubles(change.began, read.ended) if each.kind in RESTARTS]
+    return any(each.strikes(source.host) for each in restarts for source in sources)
 
 
 def _awaits_a_recheck(read, change, calls):
     """Whether `read` has the row of a `writes` that `change` overlapped, before its recheck (docs/regions.md)."""
-    saves = [save for save in answered(calls, "change", key=read.key) if save.args[1:] == ("written",)]
+    saves = [save for save in answered(calls, "change", key=read.key) if _is_a_save(save)]
     return any(
         save.began <= change.ended and change.began <= save.ended and read.began <= save.ended + _RECHECKED_S
         for save in saves

@@ -11,8 +11,6 @@ from tests.swarm.keeping import Keeping
 from tests.swarm.plan import RESTARTS
 from tests.swarm.promises import SPREAD_S
 
-_LARGE = 32_000
-
 
 def requests(clients):
     for key in clients.keys("put", "value", 8):
@@ -129,16 +127,7 @@ def _must_be_there(put, read, own, promises, keeping):
         return False
     if read.args[1].startswith("plain") and (keeping.is_full(read) or promises.in_outage(read)):
         return False  # such a lookup waits for neither
-    if read.args[1].startswith("plain") and _hides_the_former_value(put, read, own, promises):
-        return False
     return keeping.keeps(put, [hit for hit in answered(own, "get") if hit.result == put.args[1]], read)
-
-
-def _hides_the_former_value(put, read, own, promises):
-    """Whether `put` is large, may be on its way, and has overwritten another write unseen (docs/waiting.md)."""
-    if len(put.args[1]) <= _LARGE or promises.must_see(read, put):
-        return False
-    return any(other is not put and not promises.must_see(put, other) for other in named(own, "put"))
 
 
 def _expiry(put, own, promises):
