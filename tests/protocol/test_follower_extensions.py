@@ -7,6 +7,7 @@ import pytest
 from crdtcache.cache import tags
 from crdtcache.core.clock import FINAL, stamp_ms
 from crdtcache.core.entry import EXPIRES, ORIGIN, STAMP, TOUCH
+from crdtcache.core.map.tag_lifetime import last_needed
 from crdtcache.followers.protocol import messages
 from crdtcache.followers.protocol.extensions import REPORT_KEEPALIVES, Extension
 from crdtcache.followers.protocol.messages import EXTEND, Broken
@@ -242,3 +243,45 @@ def test_a_malformed_extension_ends_the_connection(world, worker, fields):
     with pytest.raises(Broken):
         world.upstream("a").receive(worker.link, messages.pack((0, 0, False, [(EXTEND, [fields])])), world.reading("a"))
     assert world.held("a", "k") == before
+
+
+def session_with_a_disk():
+    """A worker of `a`, the session "k" with its tag, and a disk at `a` for evicted values."""
+    world = cluster("ab")
+    world["a"]._state.keeps_evicted = True
+    worker = world.follower("a")
+    world.put("a", TAG, None, 10 * TTL_MS)
+    tag = world.held("a", TAG)
+    world.put("a", "k", wrap("Ada", ((TAG, tag[STAMP], tag[ORIGIN]),)), LEFT_MS)
+    world["a"].operations.flag_session("k", world.reading("a"))
+    world.run(7 * world.tuning.keepalive_ms)
+    return world, worker
+
+
+def tag_lag_ms(world):
+    """How much older than the session its tag looks to the key GC of `b`."""
+    return stamp_ms(world.held("b", "k")[TOUCH]) - stamp_ms(last_needed(TAG, world.held("b", TAG)))
+
+
+def test_the_extension_of_a_session_in_memory_leaves_its_young_tag_alone():
+    world, worker = session_with_a_disk()
+    tag = world.held("b", TAG)
+    assert {read(worker)} == expiries(world)
+    assert world.held("b", TAG) == tag
+
+
+def test_a_session_that_is_evicted_later_never_looks_much_newer_than_its_tag(monkeypatch):
+    monkeypatch.setattr(tags, "SESSION_LEAD_MS", 3_000)
+    world, worker = session_with_a_disk()
+    lags_ms = []
+    for _ in range(10):
+        assert {read(worker)} == expiries(world)
+        lags_ms.append(tag_lag_ms(world))
+    assert 0 < max(lags_ms) <= 3_100
+
+
+def test_once_sessions_are_evicted_a_tag_looks_as_new_as_its_session():
+    world, worker = session_with_a_disk()
+    world["a"].report.journal.note_evicted_session(world.wall_ms("a"))
+    assert {read(worker)} == expiries(world)
+    assert tag_lag_ms(world) <= 0

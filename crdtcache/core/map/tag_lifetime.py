@@ -27,6 +27,12 @@ from crdtcache.core.map.internal_keys import is_tag
 SLACK_MS: Final = 60_000
 """A tag outlives its values by at least this long. So two expiries that differ by less need no further touch."""
 
+SESSION_LEAD_MS: Final = 600_000
+"""While no sessions are evicted, an extension may make one look so much newer than its tags, which saves their touches.
+
+Key GC spares the tags of a value in memory (`needed_tags`), so this matters only to a session that is evicted later.
+"""
+
 _LONGEST_COVER: Final = 600_000 << COUNTER_BITS
 _MOMENT_MS: Final = 50  # a value that is written so soon after its tag is as old as the tag
 
