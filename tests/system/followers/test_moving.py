@@ -119,7 +119,10 @@ def test_the_first_large_value_after_a_move_needs_no_repeated_request_for_acks(s
     b = replica(stack, "b", a)
     follower["user"] = "Ada"
     eventually(lambda: b.get("user"))
+    eventually(lambda: any(peer.name == "b" and peer.connected for peer in link_of(follower).peers))
     monkeypatch.setattr(spreading, "nearest", lambda *_: assembly_of(b).roles.replica.origin)
+    with assembly_of(follower).state.lock:  # it chooses only for a new list of peers
+        link_of(follower).peers = [*link_of(follower).peers]
     eventually(lambda: upstream_of(follower) == "b" and not assembly_of(a).roles.replica.acks.followed)
     assert follower.wait_replicated(to="region", timeout=10).ok  # the frontier of `a` suffices, so `a` is not asked
     with assembly_of(b).state.lock:  # so the wait begins before the value is sent
