@@ -219,10 +219,10 @@ def beats_a_running_load(site):
 
 
 def waits(site, to):
-    # On a busy machine, a delete may arrive in time without any wait. So a "no" gets more attempts.
-    for _ in range(20 if site.cell == "no" else 1):
+    # On a busy machine, a delete may arrive in time without any wait. So a "no" is tried on ever slower links.
+    for attempt in range(20 if site.cell == "no" else 1):
         site.grant()
-        site.cluster.latency(0.1, *(("eu", "us") if to == "all" else ()))
+        site.cluster.latency(0.1 + 0.05 * attempt, *(("eu", "us") if to == "all" else ()))
         site.here.delete()
         if site.cell == "wait_replicated":
             assert site.nodes[0].wait_replicated(to=to, timeout=LIMIT_S)
