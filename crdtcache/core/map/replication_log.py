@@ -117,9 +117,13 @@ class Log:
                 self.column(origin, since - 1).sinces[stamp] = since
             self.append(origin, stamp, key, base)
 
-    def extend_plain(self, origin: int, stamps: Sequence[int], keys: list[Key]) -> None:
-        """`extend` for records that each stand for one plain write."""
+    def extend_plain(
+        self, origin: int, stamps: Sequence[int], keys: list[Key], loads: Iterable[tuple[int, int]] = ()
+    ) -> None:
+        """`extend` for records that each stand for one write. `loads`: the stamp and `as_of` of each loaded value."""
         column = self._columns.get(origin) or self.column(origin, stamps[0] - 1)
+        for stamp, as_of in loads:
+            column.bases[stamp] = as_of, stamp, origin
         column.stamps.extend(stamps)
         column.keys += keys
         self.count += len(stamps)

@@ -1,4 +1,4 @@
-"""Makes bulk writes cheap: a worker's consecutive `set`s travel to its replica as one request, a column for each field.
+"""Makes bulk writes cheap: a worker's consecutive sets, deletes and loaded values travel as one request, in columns.
 
 A BATCH request means exactly what the WRITE requests in it would mean, and counts as that many. Builtins check a whole
 column in a fraction of the time of a loop. Rule: "write" (N2).
@@ -10,10 +10,11 @@ batches too, and a write can still be sent again to the next upstream.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from operator import lt
+from itertools import compress, repeat
+from operator import le, lt, not_
 from typing import Any, Final
 
-from crdtcache.core.entry import Packed
+from crdtcache.core.entry import DEAD, LIVE, Packed
 from crdtcache.core.follower_relay import WriteBatch
 from crdtcache.core.map.entry_columns import plain_entries
 from crdtcache.followers.protocol.messages import (
@@ -34,15 +35,18 @@ LEAST_BATCH: Final = 4
 def batch_request(batch: WriteBatch, uncached: bytes) -> Sequence[object]:
     """The BATCH request. `uncached` has a byte for each write: 1 if the follower does not cache its key."""
     values: Sequence[object]
-    _, _, _, _, expiries, _, _, values = zip(*batch.entries, strict=True)
+    stamps, _, _, _, expiries, as_ofs, states, values = zip(*batch.entries, strict=True)
     if Packed in map(type, values):
         values = list(map(portable_value, values))
-    return BATCH, batch.origin, batch.lo, batch.stamps, batch.keys, expiries, values, uncached
+    kinds = (() if as_ofs == stamps else as_ofs, bytes(states) if DEAD in states else b"")
+    return BATCH, batch.origin, batch.lo, batch.stamps, batch.keys, expiries, values, uncached, *kinds
 
 
 def checked_batch(request: Any) -> tuple[WriteBatch, bytes]:
     """The arguments of `batch_request`, if all are valid. Otherwise raise `Broken`."""
     _, origin, lo, stamps, keys, expiries, values, uncached = request[:8]
+    # Only for a rolling upgrade with 0.13.0, which sends neither.
+    as_ofs, states = request[8:10] or ((), b"")
     columns = (stamps, keys, expiries, values)
     if {*map(type, columns)} != {tuple} or type(uncached) is not bytes or {*map(len, columns)} != {len(uncached)}:
         raise Broken("the columns of a batch are malformed")
@@ -54,9 +58,39 @@ def checked_batch(request: Any) -> tuple[WriteBatch, bytes]:
         raise Broken("the versions of a batch are malformed")
     if {*map(type, keys)} != {str} or 4 * max(map(len, keys)) >= LONGEST_KEY:
         keys = map(checked_key, keys)
-    if not {*map(type, values)} <= {str, bytes, Packed}:
-        values = list(map(checked_value, values))
-    return WriteBatch(origin, lo, stamps, list(keys), plain_entries(origin, stamps, expiries, values)), uncached
+    if as_ofs != ():
+        _check_as_ofs(as_ofs, stamps)
+    if states != b"":
+        _check_tombstones(states, values, stamps, origin)
+    stored = [*compress(values, map(not_, states))] if states else values
+    if not {*map(type, stored)} <= {str, bytes, Packed}:
+        for value in stored:
+            checked_value(value)
+    entries = plain_entries(origin, stamps, expiries, values, as_ofs, states)
+    return WriteBatch(origin, lo, stamps, list(keys), entries), uncached
+
+
+def _check_as_ofs(as_ofs: Any, stamps: Sequence[int]) -> None:
+    if type(as_ofs) is not tuple or len(as_ofs) != len(stamps):
+        raise Broken("the columns of a batch are malformed")
+    _check_column(as_ofs, bits=63)
+    if not (all(as_ofs) and all(map(le, as_ofs, stamps))):
+        raise Broken("the versions of a batch are malformed")
+
+
+def _check_tombstones(states: Any, values: Sequence[Any], stamps: Sequence[int], origin: int) -> None:
+    """The value of each must be None, or the earlier version that it has removed."""
+    if type(states) is not bytes or len(states) != len(stamps) or not {*states} <= {LIVE, DEAD}:
+        raise Broken("the columns of a batch are malformed")
+    names_one = [state == DEAD and value is not None for state, value in zip(states, values, strict=True)]
+    if not (removed := [*compress(values, names_one)]):
+        return
+    if {*map(type, removed)} != {tuple} or {*map(len, removed)} != {2}:
+        raise Broken("a tombstone is malformed")
+    removed_stamps, writers = zip(*removed, strict=True)
+    _check_column(removed_stamps + writers, bits=64)
+    if not (all(writers) and all(map(lt, removed, zip(compress(stamps, names_one), repeat(origin))))):
+        raise Broken("a tombstone is malformed")
 
 
 def _check_column(numbers: Sequence[int], bits: int) -> None:
