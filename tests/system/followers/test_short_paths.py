@@ -18,7 +18,7 @@ from crdtcache.loading.misses import loader, run_and_store
 from crdtcache.loading.misses.source import Source
 from crdtcache.loading.results import Rule
 from crdtcache.loading.short_paths import ShortPaths
-from tests.waiting import LIMIT_S
+from tests.waiting import LIMIT_S, eventually
 
 CLOSED = ShortPaths(hit=False, miss=False, store=False)
 OPTIONS = [
@@ -101,6 +101,36 @@ def test_seeded_calls_get_the_same_answers_without_a_short_path(cache, closed, m
                 patches.setattr(ShortPaths, "of", lambda rule: paths_of(rule)._replace(**{closed: False}))
             expected = transcript(cache, seed, f"long{seed}")
         assert repr(transcript(cache, seed, f"fast{seed}")).replace("fast", "long") == repr(expected)
+
+
+def test_each_result_of_a_batch_ends_with_its_own_tags(cache):
+    runs = []
+
+    @cache.cached_many(key="row:{}", ttl="1h", tags=["all", "of:{}"])
+    def rows(numbers):
+        runs.append(numbers)
+        if len(runs) == 1:
+            cache.invalidate_tags("of:3")
+        return {number: len(runs) for number in numbers}
+
+    numbers = list(range(50))
+    assert rows(numbers) == dict.fromkeys(numbers, 1)
+    assert rows(numbers) == {**dict.fromkeys(numbers, 1), 3: 2}
+    cache.invalidate_tags("of:7")
+    assert cache.delete_many(f"row:{number}" for number in range(5, 15)) == 9
+    assert rows.invalidate(list(range(40, 60)))
+    rows(numbers)
+    cache.invalidate_tags("all")
+    rows(numbers)
+    assert runs == [numbers, [3], [*range(5, 15), *range(40, 50)], numbers]
+
+
+def test_a_batch_extends_the_tags_that_would_end_before_its_results(cache):
+    numbers = list(range(50))
+    for number in numbers:
+        cache.set(f"brief:{number}", 0, ttl="1m", tags=[f"of:{number}"])
+    cache.cached_many(key="row:{}", ttl="1d", tags=["of:{}"])(lambda ids: dict.fromkeys(ids, 1))(numbers)
+    eventually(lambda: all(cache.ttl(f"__tag__:of:{number}") > 86_400 for number in numbers))
 
 
 @pytest.fixture
