@@ -7,7 +7,7 @@ from dogpile.cache import make_region
 from dogpile.cache.api import NO_VALUE
 
 import crdtcache.contrib.dogpile  # noqa: F401
-from crdtcache import CrdtCacheError, EncodeError
+from crdtcache import CrdtCacheError, EncodeError, Node
 from tests.unit.runtime.test_election import at_once
 
 
@@ -47,6 +47,21 @@ def test_a_set_that_replaces_a_value_waits_for_the_region(cluster):
     for generation in (1, 2, 3):
         here.set("generation", generation)
         assert there.get("generation") == generation
+
+
+def test_so_does_a_batch_that_replaces_one_value(cluster):
+    here, there = regions_of(cluster)
+    here.set("generation", 0)
+    for generation in (1, 2, 3):
+        here.set_multi({f"new:{generation}": generation, "generation": generation})
+        assert there.get_multi(["generation", f"new:{generation}"]) == [generation] * 2
+
+
+def test_a_value_that_is_too_large_costs_a_batch_no_other():
+    region = make_region().configure("crdtcache", arguments={"node": Node(listen=None, max_value_bytes=1_000)})
+    region.set("large", "old")
+    region.set_multi({"a": 1, "large": "x" * 2_000, "b": 2})
+    assert region.get_multi(["a", "large", "b"]) == [1, NO_VALUE, 2]
 
 
 @pytest.mark.parametrize("distributed_lock", [False, True])
