@@ -147,8 +147,8 @@ def pressure_of(replica: Replica, wall_ms: int) -> list[Condition]:
     found = []
     if "pins" in lately or budget.evicts_pins() or (budget.pins > 1 and not budget.admits_pin(0)):
         text = (
-            f"pinned entries fill their half of the memory ({budget.pins} entries, {budget.pin_bytes} bytes): further "
-            "locks and confirmed adds can be evicted, and pin=True raises"
+            f"pinned entries fill their half of the memory ({budget.pins} entries, {budget.pin_bytes} bytes): pin=True "
+            "raises, as locks and confirmed adds soon will, and the add of an adapter or a port can be evicted"
         )
         found.append(Condition("pins", "", text))
     if "sessions" in lately:
