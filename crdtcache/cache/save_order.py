@@ -1,7 +1,7 @@
 """Orders a write that needs its key to exist, such as `set(if_present=True)`, so that it undoes no delete or clear.
 
 Such a save is dated back like a load, so a removal that is still on its way beats it. While this node may lack
-older removals too, it is dated back as far as the tombstones allow.
+older removals too, it is dated back to the entry that it replaces, so that each removal of that entry beats it.
 
 Decision: it is not always dated back that far. A load that began before it would then replace it.
 """
@@ -11,6 +11,7 @@ from __future__ import annotations
 from crdtcache.cache.state.node_state import NodeState
 from crdtcache.core.clock import STEP, Reading
 from crdtcache.core.entry import AS_OF, STAMP, Key, Value, Version
+from crdtcache.core.map.crossed_changes import changed_at
 from crdtcache.core.map.load_order import FILL, is_fill
 
 
@@ -26,11 +27,10 @@ def put_save(
     if entry is None or key in state.table.sums or state.remote.is_counter(key, state.table):
         return backend.put(key, value, expires_at, reading)  # only a plain write resets all registers of a counter
     may_lack_removals = state.cluster.in_sync.is_out or (not has_own_tag and bool(state.cluster.cuts().unreachable))
-    lag_ms = max(0, backend.tuning.load_ms() - 2 * backend.tuning.max_drift_ms) if may_lack_removals else 0
-    began = backend.began(key, reading._replace(wall_ms=reading.wall_ms - lag_ms))
+    began = changed_at(entry) | (STEP - 1) if may_lack_removals else backend.began(key, reading)
     # The mark of a fill says that the value is no result of a function.
     as_of = (began & -STEP) + FILL
     if began != entry[AS_OF] | (STEP - 1) or not (entry[AS_OF] == entry[STAMP] or is_fill(entry)):
         as_of += STEP  # this beats the loads that have begun until now, and no delete of `entry` has so low a stamp
-    version = backend.put_loaded(key, value, expires_at, max(as_of, entry[AS_OF]), reading)
+    version = backend.put_loaded(key, value, expires_at, max(as_of, entry[AS_OF]), reading, saves=may_lack_removals)
     return version or backend.put(key, value, expires_at, reading)

@@ -133,8 +133,11 @@ class SessionAdapter(Adapter):
 
     def _save_session(self, key: str, session: Any, ttl: float | None, *, has_row: bool) -> StepsTo[bool]:
         final = self._final()
+        # Only for a rolling upgrade with 0.13.0, whose sessions have no tag. One that is made in a partition would be
+        # newer than a log-out beyond it. Without a tag, the save itself loses to that log-out.
+        stays_untagged = final.internals.unreachable() and final.internals.tag_stamps(key) == {}
         for _ in range(ATTEMPTS):
-            if (yield from final.store(key, session, ttl, [key], if_present=True)):
+            if (yield from final.store(key, session, ttl, [] if stays_untagged else [key], if_present=True)):
                 return True
             if has_row:  # the former row may be evicted, or on its way from another process
                 yield from self._end_sessions([key])

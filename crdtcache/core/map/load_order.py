@@ -235,10 +235,18 @@ def beginning(clock: Clock, tuning: Tuning, changed: int, reading: Reading, *, w
 
 
 def ending(
-    clock: Clock, tuning: Tuning, old: Entry | None, changed: int, as_of: int, reading: Reading, *, writes: bool
+    clock: Clock,
+    tuning: Tuning,
+    old: Entry | None,
+    changed: int,
+    as_of: int,
+    reading: Reading,
+    *,
+    writes: bool,
+    saves: bool = False,
 ) -> tuple[int, int] | None:
     """The stamp and the `as_of` of a loaded value that replaces `old`; None if it must not be stored."""
-    if as_of < changed:
+    if as_of < changed and not saves:  # a save has found its key, so a forgotten change was of another one
         return None
     if writes and old is not None and as_of < old[STAMP] and not old[AS_OF] & _LAST:
         return None  # two write-through calls overlap, and it is unknown which changed the source last
@@ -252,4 +260,4 @@ def ending(
         return None
     # Move `as_of` up to at most `load_ms` before the stamp. Other nodes keep a tombstone for a limited time, so they
     # could not compare an older load with the deletes that followed it.
-    return stamp, max(as_of, stamp - (tuning.load_ms() << COUNTER_BITS))
+    return stamp, as_of if saves else max(as_of, stamp - (tuning.load_ms() << COUNTER_BITS))

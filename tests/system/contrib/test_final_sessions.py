@@ -13,6 +13,7 @@ from flask_session import Session
 from crdtcache import ConfigError, Node, ValueTooLarge
 from crdtcache.contrib.sessions import Sessions
 from crdtcache.testing import LocalCluster
+from tests.memory import MemoryCluster
 from tests.system.contrib.support import DJANGO, script
 from tests.system.contrib.test_django_sessions import WORKER
 
@@ -152,6 +153,24 @@ def test_a_save_of_flask_beyond_a_partition_undoes_no_log_out():
         there.run(kept, change)
         cluster.heal()
         assert cluster.converged(60)
+        assert [site.user(cookie) for cookie in (ended, kept) for site in (here, there)] == [None, None, "Ada", "Ada"]
+
+
+def test_a_session_without_a_tag_stays_logged_out_after_a_long_partition():
+    with MemoryCluster(2) as cluster:
+        here, there = map(Site, cluster)
+        ended, kept = "session=ended", "session=kept"
+        cluster[0].update({"session:ended": {"user": "Ada"}, "session:kept": {"user": "Ada"}})  # as 0.13.0 stores them
+        assert cluster.converged()
+        cluster.cut(*cluster)
+        here.run(ended, log_out)
+        for number in range(2):
+            cluster.advance(200)
+            for site, cookie in (there, ended), (there, kept), (here, kept):
+                site.run(cookie, lambda number=number: session.update(visits=number))
+        there.run(kept, change)
+        cluster.heal()
+        assert cluster.converged()
         assert [site.user(cookie) for cookie in (ended, kept) for site in (here, there)] == [None, None, "Ada", "Ada"]
 
 

@@ -13,7 +13,7 @@ REMOVALS = [lambda node: node.delete("cart:1"), lambda node: node.namespace("car
 
 @pytest.mark.parametrize("remove", REMOVALS)
 @pytest.mark.parametrize("tags", [(), ["user:1"]])
-@pytest.mark.parametrize(("age_s", "unseen_s"), [(0.01, 0.01), (5, 0.5), (5, 40)])
+@pytest.mark.parametrize(("age_s", "unseen_s"), [(0.01, 0.01), (5, 0.5), (5, 40), (5, 90), (5, 400)])
 def test_a_save_loses_to_a_removal_that_it_has_not_seen(remove, tags, age_s, unseen_s):
     with MemoryCluster(2) as cluster:
         one, other = cluster
@@ -28,6 +28,22 @@ def test_a_save_loses_to_a_removal_that_it_has_not_seen(remove, tags, age_s, uns
         cluster.heal()
         assert cluster.converged()
         assert [node.get("cart:1") for node in cluster] == [None, None]
+
+
+def test_a_save_in_a_long_partition_stays_if_nobody_has_removed_its_key():
+    with MemoryCluster(2) as cluster:
+        one, other = cluster
+        one.update({"cart:1": "old", "cart:2": "old"})
+        assert cluster.converged()
+        cluster.cut(*cluster)
+        one.delete("cart:2")
+        cluster.advance(400)
+        for node, value in (one, "new"), (other, "newer"):
+            cluster.advance(1)
+            assert node.set("cart:1", value, if_present=True)
+        cluster.heal()
+        assert cluster.converged()
+        assert [dict(node) for node in cluster] == [{"cart:1": "newer"}] * 2
 
 
 @pytest.mark.parametrize("apart_s", [0.01, 2, 30])
