@@ -74,6 +74,10 @@ class Outsider:
         if not self._has_lost_changes(self._first_unsent):
             not_at_exit(self._check_at_exit)
 
+    def has_ended_alone(self) -> bool:
+        """Whether this replica has ended with writes, perhaps those of its workers, that another host lacks."""
+        return self._first_unsent > 0 and not self._is_of_one_machine()
+
     def after_fork(self) -> None:
         """The changes until now are the parent's to deliver."""
         self._state.gate.last_change = 0

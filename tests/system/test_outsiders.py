@@ -125,3 +125,46 @@ def test_a_lone_script_on_a_laptop_may_write(secret, status):
     url = f"crdtcache://{secret}localhost:{free_port()}/shop?close_timeout=0.2"
     done = job(f"crdtcache.connect('{url}').set('a', 1)")
     assert done.returncode == status, done.stderr
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("code", "has_disk", "status"),
+    [
+        ("cache.delete('a')", False, 120),
+        ("cache.wait_ready(60), cache.add('code', 'used', 60)", False, 120),
+        ("cache.delete('a')", True, 0),
+        ("cache.cached(key='a')(lambda: 1)()", False, 0),
+    ],
+)
+def test_the_replica_that_a_job_has_started_counts_only_with_a_disk(code, has_disk, status, tmp_path):
+    path = str(tmp_path) if has_disk else None
+    options = f"listen=None, one_copy_per_host='process', path={path!r}, join_timeout=0.2, close_timeout=60"
+    done = job(f"cache = Node(['127.0.0.1:{free_port()}'], {options}).start()\n{code}")
+    assert (done.returncode, "exits with an error" in done.stderr) == (status, bool(status)), done.stderr
+
+
+@pytest.mark.slow
+def test_the_only_host_of_a_cluster_needs_no_disk():
+    url = f"crdtcache://127.0.0.1:{free_port()}/shop?preset=production"
+    done = job(f"crdtcache.connect('{url}').delete('a')")
+    assert done.returncode == 0, done.stderr
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("sharing", [False, "process"])
+@pytest.mark.parametrize(("after", "status"), [("cache.delete('b')", 120), ("cache.get_or_set('b', int)", 0)])
+def test_a_change_after_all_peers_have_left_reaches_nobody(sharing, after, status):
+    done = job(f"""
+from tests.waiting import eventually
+peer = Node(listen='127.0.0.1:0', control=False, name='peer').start()
+options = dict(listen='127.0.0.1:0', one_copy_per_host={sharing!r}, close_timeout=60)
+cache = Node([peer.status()['address']], **options).start()
+assert cache.wait_ready(60)
+cache['a'] = 1
+eventually(lambda: 'a' in peer)
+peer.close()
+eventually(lambda: not any(each.connected for each in cache.peers if each.name == 'peer'))
+{after}
+""")
+    assert done.returncode == status, done.stderr
