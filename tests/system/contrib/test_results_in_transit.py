@@ -110,3 +110,16 @@ def test_values_that_another_host_would_not_compute_are_awaited(mode):
         sleep(2)
         titles[1] = "final"
         assert on_each_host(lambda site: site.brief(1)) == ["final"] * 2
+
+
+def test_a_job_finds_a_result_that_waits_for_a_later_frame():
+    with library(2, "process") as (sim, titles):
+        reader, editor = sim.hosts
+        sleep(5)
+        for book in range(5):
+            assert sim.call(Library.serve, lambda site, book=book: site.title(book), at=reader) == "draft"
+            sleep(0.03)
+            titles[book] = "final"
+            sim.call(scan, book, at=editor)
+            sleep(1.1)
+            assert {sim.call(lambda site, book=book: site.title(book), at=host) for host in sim.hosts} == {"final"}
