@@ -22,7 +22,7 @@ def no_flood_ends_a_session_a_lock_or_a_code(tour):
     for number, worker in enumerate([tour.here, tour.there] * 5):
         worker.post(node.set_many(filler(number, 40)))
         sleep(0.5)
-    kept = {"code", "pinned", "counted", tour.key, f"{tour.key}:ada"}
+    kept = {"code", "pinned", "counted", f"__lock__:{tour.key}", f"{tour.key}:ada"}
     for worker in tour.here, tour.there:
         tour.expect(kept - worker.task(lambda service: set(service.node)), set())
         tour.expect(worker.task(sessions.get(token)), {"user": "ada"})

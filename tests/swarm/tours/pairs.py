@@ -17,11 +17,12 @@ from tests.swarm.tours.needs import after
 _CHANGES = {
     "set": lambda cache, key, value: cache.set(key, value, "1h"),
     "pin": lambda cache, key, value: cache.set(key, value, "1h", pin=True),
-    "set with the tag": lambda cache, key, value: cache.set(key, value, "1h", tags=[key]),
-    "load": lambda cache, key, value: cache.get_or_set(key, lambda: value, ttl="1h", tags=[key]),
+    "set with the tag": lambda cache, key, value: cache.set(key, value, "1h", tags=[f"of {key}"]),
+    "set with a tag of the namespace": lambda cache, key, value: cache.set(key, value, "1h", tags=[key]),
+    "load": lambda cache, key, value: cache.get_or_set(key, lambda: value, ttl="1h", tags=[f"of {key}"]),
     "delete": lambda cache, key, _: cache.delete(key),
     "clear": lambda cache, key, _: cache.namespace(key.partition(":")[0]).clear(),
-    "invalidate the tag": lambda cache, key, _: cache.invalidate_tags(key),
+    "invalidate the tag": lambda cache, key, _: cache.invalidate_tags(f"of {key}"),
     "touch": lambda cache, key, _: cache.touch(key, "1h"),
     "never expire": lambda cache, key, _: cache.expire(key, None),
     "incr": lambda cache, key, value: cache.incr(key, value),
@@ -72,6 +73,7 @@ _CASES = [
     *(_Case("new", (first, "invalidate the tag"), None) for first in ("load", "set with the tag")),
     *(_Case("new", (first, "set"), 200) for first in ("load", "incr", "pin")),
     _Case("new", ("incr", "incr"), 210),
+    _Case("new", ("clear", "set with a tag of the namespace"), None),  # the clear ends that tag (docs/values.md)
 ]
 
 
@@ -83,7 +85,7 @@ def _race(tour, separate: Callable[[], None], ttl):
 
     def prepare(cache, key, case):
         if case.kind == "value":
-            cache.set(key, _OLD, ttl, tags=[key])
+            cache.set(key, _OLD, ttl, tags=[f"of {key}"])
         elif case.kind == "counter":
             cache.incr(key, ttl=ttl)
 
