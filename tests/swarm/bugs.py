@@ -162,7 +162,7 @@ BUGS = {
         "crdtcache.contrib.dogpile._Loads.began",
         lambda *_: None,
         _OLD_ROWS,
-        suited.loads_by_dogpile,
+        suited.overtakes_a_load_of_dogpile,
     ),
     "deploy-loses-workers-values": Bug(
         "crdtcache.core.follower_relay.FollowerRelay.wants_back",
@@ -258,7 +258,7 @@ BUGS = {
         "crdtcache.core.map.lwwmap.LWWMap.note_change",
         lambda *_: None,
         ("a confirmed invalidation holds",),
-        bool,
+        suited.has_one_region,
         "close_invalidations",
     ),
     "extension-undoes-log-out": Bug(

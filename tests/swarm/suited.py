@@ -28,11 +28,11 @@ def outlives_a_lock(plan: Plan) -> bool:
 
 
 def claims_in_one_region(plan: Plan) -> bool:
-    return _calls(plan, "claim") and len(plan.set_up.regions) == 1 and not _calls(plan, "clear")
+    return _calls(plan, "claim") and has_one_region(plan) and not _calls(plan, "clear")
 
 
 def elects_in_two_regions(plan: Plan) -> bool:
-    return _calls(plan, "elect") and len(plan.set_up.regions) > 1 and not _calls(plan, "clear")
+    return _calls(plan, "elect") and not has_one_region(plan) and not _calls(plan, "clear")
 
 
 def clears_by_django(plan: Plan) -> bool:
@@ -70,8 +70,19 @@ def changes_by(prefix: str) -> Callable[[Plan], bool]:
     return suits
 
 
-def loads_by_dogpile(plan: Plan) -> bool:
-    return _calls(plan, "load", "dogpile")
+def overtakes_a_load_of_dogpile(plan: Plan) -> bool:
+    """Whether the only change of a row comes during its first load. Outside a request, no noted miss guards that."""
+    own = [step for step in plan.steps if isinstance(step, Request) and step.entry_point == "dogpile"]
+    for key in {step.key for step in own if step.name == "change"}:
+        first, *later = (step for step in own if step.key == key)
+        changes = [step for step in later if step.name == "change"]
+        if first.name == "load" and all(first.at + 0.05 < each.at < first.at + first.args[2] for each in changes):
+            return not plan.set_up.middleware
+    return False
+
+
+def has_one_region(plan: Plan) -> bool:
+    return len(plan.set_up.regions) == 1
 
 
 def evicts_under_followers(plan: Plan) -> bool:

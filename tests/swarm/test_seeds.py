@@ -47,7 +47,7 @@ HINTS = {
     "load-survives-clear": 588,
     "flask-stores-ended-session": 347,
     "django-log-out-leaves-tag": 684,
-    "dogpile-stores-invalidated-load": 3,
+    "dogpile-stores-invalidated-load": 131,
     "close-gives-up-in-an-outage": 443,
     "replaced-host-ends-distrust": 347,
     "slow-host-does-not-catch-up": 47,
