@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable
 from typing import Any
 
@@ -67,6 +68,8 @@ class ReadYourWritesMiddleware:
             # Only their import tells whether the site caches pages, which end with what other middleware has read.
             _import_views()
             self._has_views = True
+            if hooks := sys.modules.get("crdtcache.contrib.responses.django_hooks"):
+                hooks.Watch(request)  # this request has entered the handler before that was wrapped
         if request_scope.RequestScope.notes_results and (scope := request_scope.current()) and scope.results is None:
             scope.results = {}
             scope.start = RequestStart()

@@ -15,7 +15,8 @@ Here middleware, dependencies and hooks also run before a hit, and nothing that 
     fastapi_rendering, fastapi_apps,
     fastapi_declarations
     flask_views, flask_visits               fit them to Flask
-    django_views, django_visits             fit them to Django
+    django_views, django_visits,            fit them to Django
+    django_hooks
 
 `loading.functions.shown_results` ends a page together with the cached results that it shows.
 """

@@ -19,6 +19,7 @@ from django.views import View
 
 from crdtcache import Node
 from crdtcache.contrib._django.places import AliasPlace, place_of, spell
+from crdtcache.contrib.responses.django_hooks import end_watch, follow_handlers
 from crdtcache.contrib.responses.django_visits import DjangoVisit, django_request
 from crdtcache.contrib.responses.options import Options, RouteOptions
 from crdtcache.contrib.responses.page_cache import PageCache
@@ -44,6 +45,7 @@ class ViewDecorator:
         #: `method_decorator` applies its decorator anew in each request, to a bound method.
         self._of_handlers: dict[tuple[type, str], DjangoPages] = {}
         note_results_of_requests()
+        follow_handlers()
 
     def __call__(self, function: Callable[..., Any]) -> Callable[..., Any]:
         """The view, handler or `dispatch` to give to Django. It is async if `function` is."""
@@ -154,6 +156,7 @@ class DjangoPages:
         if request is None or request.method not in ("GET", "HEAD") or (pages := self._pages()) is None:
             return function(*args, **kwargs)
         visit = DjangoVisit(function, args, kwargs, request, self._route.rule)
+        visit.read_by_hooks = end_watch(request)
         if self._is_async:
             return self._aserve(pages, visit)
         key = self._key(pages, visit)

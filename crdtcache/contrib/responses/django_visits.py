@@ -11,7 +11,7 @@ from __future__ import annotations
 import functools
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from typing import Any, Final
 
 from asgiref.sync import sync_to_async
@@ -24,6 +24,7 @@ from django.template.response import SimpleTemplateResponse
 from django.utils import timezone, translation
 from django.utils.module_loading import import_string
 
+from crdtcache.contrib.responses.django_hooks import CSRF, MetaReads
 from crdtcache.contrib.responses.input_reads import InputReads
 from crdtcache.contrib.responses.known_names import is_credential_header
 from crdtcache.contrib.responses.pages import ASK_EACH_TIME, Page
@@ -32,10 +33,9 @@ from crdtcache.contrib.responses.visits import READS_SESSION, Visit, client_cert
 from crdtcache.loading.routes.request_reads import reads_of, stop_counting
 from crdtcache.loading.routes.side_effects import State
 
-_CSRF: Final = "CSRF_COOKIE"
 _OF_A_USER: Final = ("pk", "id", "username", "is_active", "is_staff", "is_superuser")
 #: The attributes of a request that tell its visitor.
-_OF_VISITOR: Final = frozenset({"session", "user", "auser", "auth", "state", _CSRF})
+_OF_VISITOR: Final = frozenset({"session", "user", "auser", "auth", "state", CSRF})
 #: The attributes that Django and its own middleware give to a request. The key covers them.
 _OF_A_REQUEST: Final = frozenset(
     {
@@ -67,38 +67,31 @@ def _of_rest_framework(module: str, name: str) -> Any:
     return getattr(sys.modules.get(f"rest_framework.{module}"), name, ())
 
 
-class _DjangoReads(InputReads):
-    """Django has the inputs twice, in `META` and in its environ or scope. `given` is the view's own request."""
+class _DjangoReads(MetaReads):
+    """Under ASGI, Django has the inputs twice, in `META` and in its scope. `given` is the view's own request."""
 
     def __init__(self, request: Any, given: Any) -> None:
-        super().__init__(request, source="META", cookies="COOKIES")
+        super().__init__(request)
         self._given = given
 
     @contextmanager
     def watching(self) -> Iterator[None]:
         request, given = self._request, self._given
-        present = {*vars(request)}
-        added = {name for name in present - _OF_A_REQUEST if not name.startswith("_")}
-        raw = InputReads(request, source=min(present & {"environ", "scope"}, default="META"), cookies="COOKIES")
+        added = {name for name in vars(request).keys() - _OF_A_REQUEST if not name.startswith("_")}
+        raw = InputReads(request, source="scope", cookies="COOKIES")
+        watching_scope = raw.watching_source() if hasattr(request, "scope") else nullcontext()
         of_given = reads_of(given)
         try:
-            with super().watching(), raw.watching():
+            with super().watching(), watching_scope:
                 yield
         finally:
             self.names |= raw.names
             self.attributes |= raw.attributes | of_given.keys()
-            stop_counting(given)
-            stop_counting(request)
+            stop_counting(given, request, request.headers)
         if "COOKIES" in self.attributes:
             self.attributes.add("cookies")
-        if self.attributes & added:  # a middleware may have taken it from the address, or from the session
+        if self.attributes & added:  # a decorator may have taken it from the address, or from the session
             self._note_unknown_entry("")
-
-    def _note_source(self, key: str | None) -> None:
-        if key is not None and key.startswith(_CSRF):
-            self.attributes.add(_CSRF)
-        else:
-            super()._note_source(key)
 
 
 class DjangoVisit(Visit):
@@ -119,7 +112,7 @@ class DjangoVisit(Visit):
         target = (request.method, *site, request.path, *_locale(), version)
         visitor: list[object] = [meta.get("REMOTE_USER"), client_certificate(meta)]
         if not rule.ignores_session(self.session_cookie):
-            visitor += [self._session(), meta.get(_CSRF)]
+            visitor += [self._session(), meta.get(CSRF)]
             if not any(is_credential_header(name.lower()) for name in rule.ignore):
                 user = getattr(self.args[0], "user", None)
                 visitor += [user.__class__.__name__, *(getattr(user, name, None) for name in _OF_A_USER)]
@@ -136,7 +129,7 @@ class DjangoVisit(Visit):
         content = None if self.rule.ignores_session(self.session_cookie) else self._session()
         return {
             "changes the session": (content, getattr(getattr(request, "session", None), "modified", None)),
-            "gives a new visitor their CSRF cookie": request.META.get(_CSRF),
+            "gives a new visitor their CSRF cookie": request.META.get(CSRF),
             "adds a message": len(get_messages(request)),
             "activates a language or a time zone": _locale(),
         }
@@ -151,9 +144,9 @@ class DjangoVisit(Visit):
         """Watch `META` and what it was made from."""
         return _DjangoReads(self.request, self.args[0])
 
-    def has_used_hooks(self, _reads: InputReads) -> bool:
-        """False, because the reads of middleware are not watched."""
-        return False
+    def has_used_hooks(self, reads: InputReads) -> bool:
+        """Whether the view has read an attribute that middleware has added to the request."""
+        return "state" in reads.attributes
 
     @contextmanager
     def watching_session(self, reads: InputReads) -> Iterator[None]:

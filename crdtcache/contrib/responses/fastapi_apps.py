@@ -7,16 +7,23 @@ Starlette has no hook there, and a decorator learns its app only during the firs
 from __future__ import annotations
 
 import functools
+import sys
 from collections.abc import Awaitable, Callable
-from typing import Final
+from contextlib import ExitStack
+from typing import Any, Final
 
 from starlette.applications import Starlette
+from starlette.requests import HTTPConnection
 from starlette.types import Message, Receive, Scope, Send
 
-from crdtcache.contrib.responses.hook_reads import watch_scope
+from crdtcache._private_parts import PrivatePart
+from crdtcache.contrib.responses.hook_reads import unnoted, watch_scope
+from crdtcache.contrib.responses.input_reads import InputReads
 from crdtcache.contrib.responses.pages import ASK_EACH_TIME
+from crdtcache.loading.routes.find_view import is_page
 from crdtcache.process.request_start import note_start
 
+COOKIES: Final = PrivatePart("starlette", "_cookies", "all cookies count for a page")
 _KEY: Final = "crdtcache.answer"
 _DEFAULT: Final = tuple(text.encode() for text in ASK_EACH_TIME)
 
@@ -24,13 +31,15 @@ _DEFAULT: Final = tuple(text.encode() for text in ASK_EACH_TIME)
 class _PageSender:
     """Sends the answer to one request."""
 
-    __slots__ = ("_send", "first_state", "is_page", "reads")
+    __slots__ = ("_send", "first_state", "is_page", "reads", "watches")
 
     def __init__(self, scope: Scope, send: Send) -> None:
         self._send: Callable[[Message], Awaitable[None]] = send
         self.is_page = False
         #: The inputs that were read so far.
         self.reads = watch_scope(scope)
+        #: Ends the watch of the cookies of each request object that a middleware or a dependency has used.
+        self.watches = ExitStack()
         #: The names in `request.state` that come from the lifespan of the app.
         self.first_state = {*scope.get("state", ())}
 
@@ -63,8 +72,26 @@ def follow_apps() -> None:
             await bound(scope, receive, answer.send)
         finally:
             scope.pop(_KEY, None)
+            answer.watches.close()
 
     Starlette.__call__ = outermost
+    HTTPConnection.cookies = property(functools.partial(_cookies, vars(HTTPConnection)["cookies"].__get__))
+
+
+def _cookies(parse: Callable[[Any], Any], request: HTTPConnection) -> Any:
+    """`request.cookies`. They note their reads, unless the request has reached a route that is no page."""
+    scope = request.scope
+    if (answer := scope.get(_KEY)) is None:
+        return parse(request)
+    cookies = unnoted(answer.reads, parse, request)
+    if sys._getframe(1).f_globals["__name__"] == "fastapi.dependencies.utils":  # noqa: SLF001
+        return dict(dict.items(cookies))  # it may go through all, but passes on only the declared ones
+    endpoint = getattr(scope.get("route"), "endpoint", None)
+    if type(cookies) is dict and (endpoint is None or is_page(endpoint)):
+        reads = InputReads(request, source="scope", cookies=COOKIES.name)
+        reads.names = answer.reads
+        answer.watches.enter_context(reads.watching_cookies())
+    return parse(request)
 
 
 def add_default_later(scope: Scope) -> bool:

@@ -12,8 +12,7 @@ from fastapi import Request, Response
 from starlette.background import BackgroundTasks
 from starlette.exceptions import HTTPException
 
-from crdtcache._private_parts import PrivatePart
-from crdtcache.contrib.responses.fastapi_apps import add_default_later, has_own_state
+from crdtcache.contrib.responses.fastapi_apps import COOKIES, add_default_later, has_own_state
 from crdtcache.contrib.responses.fastapi_rendering import Renderer
 from crdtcache.contrib.responses.input_reads import InputReads
 from crdtcache.contrib.responses.pages import ASK_EACH_TIME, Page
@@ -23,7 +22,6 @@ from crdtcache.loading.routes.side_effects import State
 
 #: The attributes of a request in which middleware and dependencies leave what they have found.
 _LEFT_BY_OTHERS: Final = frozenset({"state", "user", "auth"})
-_COOKIES: Final = PrivatePart("starlette", "_cookies", "all cookies count for a page")
 
 
 @dataclass(slots=True)
@@ -104,8 +102,8 @@ class RouteVisit(Visit):
         with suppress(ValueError):
             _ = self.request.url, self.request.base_url
         _ = self.request.cookies
-        _COOKIES.is_on(self.request)  # only to warn: `InputReads` counts all cookies if it cannot watch them
-        return InputReads(self.request, source="scope", cookies=_COOKIES.name)
+        COOKIES.is_on(self.request)  # only to warn: `InputReads` counts all cookies if it cannot watch them
+        return InputReads(self.request, source="scope", cookies=COOKIES.name)
 
     def has_used_hooks(self, reads: InputReads) -> bool:
         """Whether the route has read `request.state` or the user."""

@@ -176,7 +176,7 @@ def end_hooks(_app: object = None, **_: object) -> set[str]:
         return set()
     reads, stack = uncounted_vars(current).pop(_HOOKS)
     stack.close()
-    stop_counting(current)
+    stop_counting(current, current.headers)
     return set(reads.names)
 
 

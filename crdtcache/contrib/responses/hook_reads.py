@@ -10,7 +10,7 @@ has a hook that logs such an id, and none of its pages could ever hit.
 from __future__ import annotations
 
 import functools
-from collections.abc import Collection, Iterator, MutableMapping
+from collections.abc import Callable, Collection, Iterator, MutableMapping
 from typing import Any
 
 from crdtcache.contrib.responses.known_names import ADDRESS_HEADERS, is_neutral_header
@@ -22,6 +22,14 @@ def always_counting(names: Collection[str]) -> set[str]:
     """The addresses and single cookies among the inputs that hooks have read."""
     addresses = ADDRESS_HEADERS if ALL_HEADERS in names else ADDRESS_HEADERS.intersection(names)
     return {*addresses, *(name for name in names if name == PEER or name.startswith("cookie="))}
+
+
+def unnoted(names: set[str], parse: Callable[[Any], Any], request: object) -> Any:
+    """Call `parse`, and take its reads out of `names`. A framework parses all cookies or headers to give one."""
+    before = set(names)
+    parsed = parse(request)
+    names &= before
+    return parsed
 
 
 class _Value(bytes):
@@ -49,7 +57,7 @@ class _WatchedClient(tuple[Any, ...]):  # noqa: SLOT001 - a tuple can have no sl
 
 
 def watch_scope(scope: MutableMapping[str, Any]) -> set[str]:
-    """Returns a set that gets the name of each address and neutral header of `scope` that is read from now on.
+    """Returns a set that gets the name of each header of `scope` that is read from now on, if a key may lack it.
 
     The values report that themselves, because each middleware makes its own request, and searches all headers for one.
     """
@@ -69,4 +77,4 @@ def watch_scope(scope: MutableMapping[str, Any]) -> set[str]:
 @functools.lru_cache(maxsize=256)
 def _if_left_out(raw_name: bytes) -> str:
     name = raw_name.lower().decode("latin-1")
-    return name if name in ADDRESS_HEADERS or name == "baggage" or is_neutral_header(name) else ""
+    return name if name in ADDRESS_HEADERS or name in ("baggage", "cookie") or is_neutral_header(name) else ""

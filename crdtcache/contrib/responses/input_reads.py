@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from typing import Any, Final
 
 from crdtcache.contrib.responses.known_names import ADDRESS_HEADERS, is_neutral_header, is_plain_entry
@@ -49,10 +49,7 @@ class InputReads:
         if hasattr(type(request), "cookies"):
             _ = request.cookies  # parsing them reads the whole header
         reads = RequestReads(request)
-        with (
-            _watched(request, self._source, self._note_source, _OPERATORS),  # `if request:` takes its length
-            _watched(request, self._cookies, self._note_cookie, (*_OPERATORS, "__len__")),
-        ):
+        with self.watching_source(), self.watching_cookies():
             yield
         self.attributes |= reads.attributes()
         self.names |= reads.headers()
@@ -60,6 +57,14 @@ class InputReads:
             self.names.update(_BEHIND_ATTRIBUTE.get(attribute, ()))
             if is_neutral_header(header := attribute.replace("_", "-")):
                 self.names.add(header)
+
+    def watching_source(self) -> AbstractContextManager[None]:
+        """Note only the reads of the environ or scope. Its length is none, because `if request:` takes that."""
+        return _watched(self._request, self._source, self._note_source, _OPERATORS)
+
+    def watching_cookies(self) -> AbstractContextManager[None]:
+        """Note only the reads of the parsed cookies."""
+        return _watched(self._request, self._cookies, self._note_cookie, (*_OPERATORS, "__len__"))
 
     def _note_source(self, key: str | None) -> None:
         if key is None:
@@ -111,11 +116,12 @@ def _watched(
     watched: dict[str, object] = dict.__new__(_watching(original.__class__, operators))
     dict.update(watched, before)
     vars(watched).update(_note=note)
-    attributes[attribute] = watched
+    places = [name for name, each in attributes.items() if each is original]  # Django's `META` is its `environ`
+    attributes.update(dict.fromkeys(places, watched))
     try:
         yield
     finally:
-        attributes[attribute] = original
+        attributes.update({name: original for name in places if attributes.get(name) is watched})
         after = dict(dict.items(watched))
         dict.update(original, {key: value for key, value in after.items() if before.get(key, before) is not value})
         for key in before.keys() - after.keys():

@@ -31,7 +31,7 @@ class RequestReads:
     """The attributes and headers of `request` that are read from now on."""
 
     def __init__(self, request: Any) -> None:
-        self._headers = _counts_of(request.headers, _counting_headers)
+        self._headers = header_reads_of(request.headers)
         self._attributes = reads_of(request)
         self._headers_before = self._headers.copy()
         self._attributes_before = self._attributes.copy()
@@ -50,9 +50,14 @@ def reads_of(request: Any) -> Counter[str]:
     return _counts_of(request, _counting)
 
 
-def stop_counting(request: Any) -> None:
-    """Give `request` and its headers their own classes back, whose attributes are quicker to read."""
-    for target in (request, request.headers):
+def header_reads_of(headers: Any) -> Counter[str]:
+    """As `reads_of`, for the names in the `headers` of a request."""
+    return _counts_of(headers, _counting_headers)
+
+
+def stop_counting(*targets: Any) -> None:
+    """Give requests or their headers their own classes back, whose attributes are quicker to read."""
+    for target in targets:
         if _READS in vars(type(target)):
             object.__setattr__(target, "__class__", type(target).__base__)
             del uncounted_vars(target)[_READS]

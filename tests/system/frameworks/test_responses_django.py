@@ -325,3 +325,65 @@ def test_the_first_page_of_a_process_ends_with_what_middleware_has_read(tmp_path
     plan.invalidate()
     assert Client().get("/").content == b"paid"
     """)
+
+
+@pytest.mark.parametrize("is_first_middleware_ours", [False, True])
+def test_an_address_or_a_cookie_that_only_middleware_has_read_counts(tmp_path, is_first_middleware_ours):
+    (tmp_path / "late_urls.py").write_text(
+        "from django.core.cache import cache\n"
+        "from django.http import HttpResponse\n"
+        "from django.urls import path\n"
+        "from django.views import View\n"
+        "from crdtcache.contrib.responses import cached_view\n"
+        "from __main__ import found\n"
+        "class Page(View):\n"
+        "    @cached_view(cache)\n"
+        "    def get(self, request, n): return HttpResponse(found.get())\n"
+        "def other(request): return HttpResponse(type(request.META) is type(request.COOKIES) is dict)\n"
+        "page = cached_view(cache)(lambda request, n: HttpResponse(found.get()))\n"
+        "urlpatterns = [path('other', other), path('class/<n>', Page.as_view()), path('<n>', page)]\n"
+    )
+    script(f"""
+    import asyncio, contextvars, sys, django
+    from django.conf import settings
+    from django.test import AsyncClient, Client
+    sys.path.append({str(tmp_path)!r})
+    found = contextvars.ContextVar("found")
+
+    def hook(get_response):
+        return lambda request: (found.set(read(request)), get_response(request))[1]
+
+    ours = ["crdtcache.contrib.django.CrdtCacheMiddleware"] * {is_first_middleware_ours}
+    settings.configure(
+        ALLOWED_HOSTS=["*"], ROOT_URLCONF="late_urls",
+        MIDDLEWARE=[*ours, "django.middleware.csrf.CsrfViewMiddleware", "__main__.hook"],
+        CACHES={{"default": {{"BACKEND": "crdtcache.contrib.django.CrdtCache", "LOCATION": "crdtcache:///a?listen=none"}}}},
+    )
+    django.setup()
+
+    def visit(url, name, is_async=False):
+        headers = {{"X-Real-IP": name, "Cookie": "_ga=" + name}}
+        if is_async:
+            answer = asyncio.run(AsyncClient().get(url, headers=headers))
+        else:
+            answer = Client().get(url, headers=headers, REMOTE_ADDR=name)
+        return answer.content.decode(), answer["Cache-Status"].endswith("hit")
+
+    apart = [("a", False), ("b", False), ("a", True), ("b", True)]
+    for number, read in enumerate([
+        lambda request: request.META["REMOTE_ADDR"],
+        lambda request: request.META.get("HTTP_X_REAL_IP"),
+        lambda request: request.COOKIES["_ga"],
+        lambda request: request.headers["X-Real-IP"],
+    ]):
+        for url in (f"/{{number}}", f"/class/{{number}}"):
+            assert [visit(url, name) for name in "abab"] == apart, url
+    assert [visit("/async", name, True) for name in "abab"] == apart
+
+    def read(request):
+        request.META["HTTP_ORIGIN"] = "changed"
+        return request.headers["Origin"] + request.COOKIES.get("language", "")
+
+    assert [visit("/shared", name) for name in "ab"] == [("changed", False), ("changed", True)]
+    assert Client().get("/other").content == b"True"
+    """)

@@ -1,10 +1,11 @@
 """A page is not shared across what a hook has read, across certificates, or with a nonce."""
 
 import contextvars
+from typing import Annotated
 
 import flask
 import pytest
-from fastapi import Depends, FastAPI, Request
+from fastapi import Cookie, Depends, FastAPI, Request
 from fastapi.middleware.cors import CORSMiddleware
 from fastapi.responses import HTMLResponse
 from fastapi.testclient import TestClient
@@ -109,3 +110,49 @@ def test_a_page_with_a_nonce_is_not_stored(body, headers, second):
     api = TestClient(api_after(bool, lambda _: HTMLResponse(body, headers=headers), as_middleware=False))
     for web in api, site_after(bool, lambda: (body, headers)):
         assert [web.get("/").headers["cache-status"] for _ in range(2)] == [MISS, second]
+
+
+def keeping(read):
+    return lambda request: setattr(request.state, "found", read(request))
+
+
+@pytest.mark.parametrize("as_middleware", [False, True])
+@pytest.mark.parametrize(
+    ("hook", "view", "expected"),
+    [
+        (keeping(lambda request: request.cookies.get("_ga")), lambda request: request.state.found, APART),
+        (keeping(lambda request: request.headers["cookie"]), lambda request: request.state.found, APART),
+        (keeping(lambda request: dict(request.cookies)), lambda request: request.state.found, APART),
+        (lambda request: found.set(request.cookies["_ga"]), lambda _: found.get(), APART),
+        (keeping(lambda request: request.cookies.get("language")), lambda request: request.state.found, SHARED),
+        (keeping(lambda request: request.url.path), lambda request: request.state.found, SHARED),
+        (lambda request: dict(request.headers), lambda _: "", SHARED),
+    ],
+)
+def test_a_cookie_of_analytics_counts_only_if_asgi_middleware_has_read_it(hook, view, expected, as_middleware):
+    assert visits(TestClient(api_after(hook, view, as_middleware=as_middleware)), "Cookie", "_ga={}") == expected
+
+
+def test_a_page_for_a_visitor_without_the_cookie_that_middleware_asks_for_is_not_shared():
+    hook = keeping(lambda request: request.cookies.get("_ga"))
+    api = TestClient(api_after(hook, lambda request: request.state.found, as_middleware=True))
+    assert [api.get("/", headers=each).json() for each in ({}, {"Cookie": "_ga=ada"}, {})] == [None, "ada", None]
+
+
+def test_a_declared_cookie_costs_no_hits_and_other_routes_keep_plain_cookies():
+    async def language(request: Request, language: Annotated[str, Cookie()] = "en"):
+        request.state.language = language
+
+    app = FastAPI(dependencies=[Depends(language)])
+
+    @app.get("/")
+    @cached_response(Node())
+    def page(request: Request):
+        return request.state.language
+
+    @app.get("/plain")
+    def plain(request: Request):
+        return type(request.cookies) is dict
+
+    assert visits(TestClient(app), "Cookie", "_ga={}") == SHARED
+    assert TestClient(app).get("/plain").json() is True

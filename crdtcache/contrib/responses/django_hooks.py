@@ -1,0 +1,114 @@
+"""Notices which inputs the middleware of Django reads before a view runs (`hook_reads`).
+
+Decision: Django's handler is wrapped, because no signal has the request before the first middleware gets it. Headers
+and cookies are still parsed at their first use, since a middleware may change `META` before that.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable
+from contextlib import ExitStack
+from typing import Any, Final
+
+from django.core.handlers.asgi import ASGIRequest
+from django.core.handlers.base import BaseHandler
+from django.core.handlers.wsgi import WSGIRequest
+from django.http import HttpRequest
+
+from crdtcache.contrib.responses.hook_reads import unnoted
+from crdtcache.contrib.responses.input_reads import InputReads
+from crdtcache.contrib.responses.request_keys import PEER
+from crdtcache.loading.routes.find_view import is_page
+from crdtcache.loading.routes.request_reads import ALL_HEADERS, header_reads_of, stop_counting
+from crdtcache.process.request_scope import GET_OR_HEAD
+
+CSRF: Final = "CSRF_COOKIE"
+#: The attributes of a request for its `Watch` while that lasts, and for the names that it has noted.
+_WATCH: Final = "_crdtcache_watch"
+_NAMES: Final = "_crdtcache_names"
+
+
+class MetaReads(InputReads):
+    """The reads of a request of Django. That of the CSRF secret counts as the read of an attribute."""
+
+    def __init__(self, request: Any) -> None:
+        super().__init__(request, source="META", cookies="COOKIES")
+
+    def _note_source(self, key: str | None) -> None:
+        if key is not None and key.startswith(CSRF):
+            self.attributes.add(CSRF)
+        else:
+            super()._note_source(key)
+
+
+class Watch(MetaReads, ExitStack):
+    """Notes the reads of `request` from now until it is closed."""
+
+    def __init__(self, request: Any) -> None:
+        MetaReads.__init__(self, request)
+        ExitStack.__init__(self)
+        if request.method in GET_OR_HEAD and not hasattr(request, _NAMES):
+            setattr(request, _WATCH, self)
+            self.enter_context(self.watching_source())
+            self.callback(delattr, request, _WATCH)
+            setattr(request, _NAMES, self.names)
+            for name in vars(request).keys() & {"headers", "COOKIES"}:
+                self.add_part(name)
+
+    def add_part(self, name: str) -> None:
+        """Watch the headers or the cookies, which Django has just parsed."""
+        if name == "COOKIES":
+            self.enter_context(self.watching_cookies())
+        else:
+            self.callback(stop_counting, self._request.headers)
+            self.callback(self.names.update, header_reads_of(self._request.headers))
+
+
+def end_watch(request: Any) -> set[str]:
+    """The inputs that middleware and outer decorators have read. If they were not watched, those may be all."""
+    if (watch := getattr(request, _WATCH, None)) is not None:
+        watch.close()
+    return getattr(request, _NAMES, set() if request.resolver_match is None else {PEER, ALL_HEADERS})
+
+
+@functools.cache
+def follow_handlers() -> None:
+    """Watch each request from its first middleware until its page begins, or until its view proves to be no page."""
+    own = dict(vars(BaseHandler))
+
+    def call(name: str, handler: object, request: object) -> Any:
+        return own[name].__get__(handler, type(handler))(request)  # a tracer's wrapper needs the binding
+
+    def get_response(handler: object, request: object) -> Any:
+        with Watch(request):
+            return call("get_response", handler, request)
+
+    async def get_response_async(handler: object, request: object) -> Any:
+        with Watch(request):
+            return await call("get_response_async", handler, request)
+
+    def resolve_request(handler: object, request: object) -> Any:
+        match = call("resolve_request", handler, request)
+        if not _may_be_page(match.func):
+            end_watch(request)
+        return match
+
+    for method in (get_response, get_response_async, resolve_request):
+        setattr(BaseHandler, method.__name__, method)
+    for part in (vars(HttpRequest)["headers"], vars(WSGIRequest)["COOKIES"], vars(ASGIRequest)["COOKIES"]):
+        part.func = functools.partial(_parse, part.name, part.func)
+
+
+def _parse(name: str, parse: Callable[[Any], Any], request: Any) -> Any:
+    if (watch := getattr(request, _WATCH, None)) is None:
+        return parse(request)
+    setattr(request, name, unnoted(watch.names, parse, request))
+    watch.add_part(name)
+    return getattr(request, name)
+
+
+def _may_be_page(view: Any) -> bool:
+    kind = getattr(view, "view_class", None) or getattr(view, "cls", None)
+    handler = getattr(view, "actions", {}).get("get", "get")  # a view set of Django REST framework names its own
+    return any(map(is_page, (view, getattr(kind, "dispatch", None), getattr(kind, handler, None))))
