@@ -1,4 +1,4 @@
-"""Walks the containers and records of a value, to find a part that it holds twice, or to copy only such data."""
+"""Walks the containers and records of a value, to find certain parts in it, or to copy only such data."""
 
 from __future__ import annotations
 
@@ -7,9 +7,11 @@ import enum
 import functools
 import gc
 from collections import Counter, OrderedDict, defaultdict, deque
+from collections.abc import Iterator
 from types import SimpleNamespace
 from typing import Any, Final, TypeVar, cast
 
+from crdtcache.values.depth import parts_of
 from crdtcache.values.libraries import is_mapped
 from crdtcache.values.records import is_record
 
@@ -30,13 +32,38 @@ def has_shared_part(value: object) -> bool:
     >>> has_shared_part([line, (line,)]), has_shared_part([line, dict(line)])
     (True, False)
     """
-    data: list[Any] = [value] if _is_data(cast("type", type(value))) else []
-    mutable: list[object] = []
-    while parts := gc.get_referents(*data):
-        kinds = set(filter(_is_data, set(map(type, parts))))
-        data = [part for part in parts if type(part) in kinds] if kinds else []
-        mutable += [part for part in data if part.__hash__ is None]
+    mutable = [part for _, data in _levels(value) for part in data if part.__hash__ is None]
     return len(set(map(id, mutable))) < len(mutable)
+
+
+def has_buffer(value: object) -> bool:
+    """Whether `value` is or holds a `bytearray` or a `memoryview`. It must have an end too."""
+    return any(not kinds.isdisjoint((bytearray, memoryview)) for kinds, _ in _levels(value))
+
+
+def _levels(value: object) -> Iterator[tuple[set[type], list[Any]]]:
+    """For each level of `value`, the types of its parts, and those parts that are containers or records."""
+    parts = [value]
+    while parts:
+        kinds: set[type] = set(map(type, parts))
+        of_data = set(filter(_is_data, kinds))
+        data = [part for part in parts if type(part) in of_data] if of_data else []
+        yield kinds, data
+        parts = gc.get_referents(*data)
+
+
+def dict_orders(value: object) -> list[list[object]]:
+    """The keys of each dict in `value` that could have another order. The fields of a record are no dict.
+
+    >>> dict_orders([{"b": 1, "a": {"c": 2}}])
+    [['b', 'a']]
+    """
+    orders: list[list[object]] = []
+    level: list[Any] = [value]
+    while level := [part for part in level if isinstance(part, dict | list) or _is_data(cast("type", type(part)))]:
+        orders += [[*part] for part in level if isinstance(part, dict) and len(part) > 1]
+        level = [part for each in level for _, part in parts_of(each)]
+    return orders
 
 
 def copy_of_data(value: T) -> T:

@@ -33,7 +33,6 @@ from crdtcache.loading.keys.class_definitions import UnknownParts, class_name, u
 from crdtcache.loading.keys.source_places import module_name, source_place
 from crdtcache.loading.keys.templates import Templates
 from crdtcache.values.format import encode_tree
-from crdtcache.values.second_attempt import unless_failing
 
 #: The largest encoded value of a closure variable that still goes into the digest of a name, in bytes.
 _LARGEST: Final = 32_768
@@ -200,29 +199,27 @@ def _named(function: Any, parts: _Parts) -> str:
 class _Variable(NamedTuple):
     """What a variable from outside held when a function was decorated."""
 
-    address: int
-    #: A digest of its data, or a reference to the `self` of a bound method. None for another object, such as the
-    #: database session for which a request makes a closure.
-    content: object
+    value: Callable[[], object]
+    #: `_Parts.fixed`, and references to the values of `_Parts.others`.
+    fixed: list[object]
+    others: list[Callable[[], object]]
+
+    def differs(self, other: _Variable) -> bool:
+        """Whether the two are different objects that do not have the same data."""
+        if self.value() is other.value():
+            return False
+        pairs = zip(self.others, other.others, strict=False)
+        return self.fixed != other.fixed or not all(_same(mine(), theirs()) for mine, theirs in pairs)
 
 
-def _variable(function: Any, name: str, value: object) -> _Variable:
-    parts = _Parts([function], [], [], [], [], [])
-    _add_value(parts, name, value, ())
-    if parts.later:
-        return _Variable(0, None)
-    if parts.others and isinstance(function, MethodType) and name == "self":
-        return _Variable(0, weak(value))
-    if parts.others and type(value) in (dict, list, set):
-        parts.fixed.append(unless_failing(encode_tree, value, _LARGEST))
-    elif parts.others:
-        return _Variable(0, None)
-    return _Variable(id(value) if parts.others else 0, hashlib.blake2b(repr(parts.fixed).encode()).digest())
-
-
-def _differ(one: _Variable, other: _Variable) -> bool:
-    is_one_object = one.address and one.address == other.address
-    return not is_one_object and None not in (one.content, other.content) and one.content != other.content
+def _variables(function: Any, ignore: Collection[str]) -> Iterator[tuple[str, _Variable]]:
+    for name, value in _outside(function):
+        parts = _Parts([function], [], [], [], [], [])
+        if name not in ignore:
+            _add_value(parts, name, value, ())
+            if not parts.later:
+                fixed = [*parts.fixed, len(parts.others)]
+                yield name, _Variable(weak(value), fixed, [weak(each) for _, each in parts.others])
 
 
 class FunctionNames:
@@ -255,11 +252,11 @@ class FunctionNames:
         """Raises `ConfigError` if the same `def` has made a function with this `template` and other variables."""
         if not isinstance(code := getattr(function, "__code__", None), CodeType):
             return
-        own = {name: _variable(function, name, value) for name, value in _outside(function) if name not in ignore}
+        own = dict(_variables(function, ignore))
         if len(self._closures) >= _REMEMBERED:
             self._closures.pop(next(iter(self._closures)), None)
         _, first = self._closures.setdefault((template, plain_name(function), id(code)), (code, own))
-        differ = [name for name in sorted(own.keys() & first.keys()) if _differ(own[name], first[name])]
+        differ = [name for name in sorted(own.keys() & first.keys()) if own[name].differs(first[name])]
         if differ:
             raise ConfigError(
                 f"a second {plain_name(function)} would be given the results of the first: they have one template, and "

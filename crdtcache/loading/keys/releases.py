@@ -27,6 +27,12 @@ CALL: Final = f"{OWN}call:"
 ROWS: Final = f"{OWN}group:rows:"
 """The beginning of the tag of all keys that a call has for different states of its ORM objects."""
 
+DETAILS: Final = (b"", b"")
+"""Begins a last item of a key, which stands for the order of its dicts and the fields of its classes.
+
+A result may depend on those, but they make no other call. So an invalidation reaches the results for all details.
+"""
+
 _VERSION: Final = re.compile(r"@-?[0-9]+")
 _LENGTHS_FOR_MARK: Final = re.compile(r"\x1f[0-9,]+,(?=(\x1f@-?[0-9]+)?\Z)")
 _MOST_FAMILIES: Final = 10_000
@@ -65,10 +71,12 @@ def unversioned(key: Any) -> Hashable:
     return key  # type: ignore[no-any-return]
 
 
-def key_in_0_13(key: Any) -> str | None:
-    """The key that 0.13.0 makes for the same call, if that is another. It appends no lengths for a colon in a field."""
+def key_in_0_13(key: Any) -> Hashable:
+    """The key that 0.13.0 makes for the same call, or None if it is the same. It appends less to a key."""
     # Only for a rolling upgrade with 0.13.0.
-    plain = key if key.__class__ is str else _plain(key)
+    plain: Any = key if key.__class__ is str else _plain(key)
+    if _has_details(plain):
+        return tuple(plain[:-1])
     if plain.__class__ is not str or "\x1f" not in plain:
         return None
     former, count = _LENGTHS_FOR_MARK.subn("", plain)
@@ -95,10 +103,14 @@ def call_name(key: Any) -> str:
         base = unversioned(key)
         base = base if base.__class__ is str else plain_key(base)
         return base if isinstance(base, str) else repr(base)
-    end = len(key)
+    end = len(key) - _has_details(key)
     while 1 < end <= len(family.defaults) + 1 and _is_same(key[end - 1], family.defaults[end - 2]):
         end -= 1
     return f"{family.name}{key[1:end]!r}"
+
+
+def _has_details(key: Any) -> bool:
+    return _family_of(key) is not None and key[-1].__class__ is tuple and _is_same(key[-1][:2], DETAILS)
 
 
 def _is_same(item: object, default: object) -> bool:

@@ -10,7 +10,6 @@ from typing import Annotated, Generic, Literal, NamedTuple, TypeVar
 import pytest
 
 from crdtcache import ArgumentTypeError, Node
-from crdtcache.values.class_names import shape
 from tests.extras import needed
 
 pydantic = needed("pydantic")
@@ -92,8 +91,9 @@ def test_a_class_that_a_function_makes_counts_by_its_definition(ask, kind):
 
 
 def test_a_class_of_a_module_counts_by_its_name_and_fields(ask):
-    assert ask.key(Page)[1] == (f"{__name__}.Page", shape(Page))
-    assert ask.key(Page[int])[1] == (f"{__name__}.Page[int]", shape(Page[int]))
+    assert ask.key(Page)[1] == (f"{__name__}.Page",)
+    assert ask.key(Page[int])[1] == (f"{__name__}.Page[int]",)
+    assert ask.key(Page)[2] != ask.key(Page[int])[2]
     assert ask.key(type(None))[1] == ("builtins.NoneType",)
 
 
@@ -105,7 +105,7 @@ def test_a_loop_gives_the_name_in_a_module_to_one_class_after_another(ask, monke
         classes.append(module.Answer)
         answers.append(ask(module.Answer))
     assert answers == [ask(each) for each in classes] == [1, 2, 1, 2]
-    assert ask.key(classes[0])[1] == ("in_a_loop.Answer", shape(classes[0]))
+    assert ask.key(classes[0])[1] == ("in_a_loop.Answer",)
 
 
 def test_members_and_objects_count_by_the_definition_of_their_class(ask):

@@ -151,7 +151,7 @@ def deploy(monkeypatch):
 
 
 def queue_of(cache, module, runs):
-    @cache.cached(key="queue")
+    @cache.cached(key="queue", ignore=["module"])
     def queue():
         runs.append(module)
         return [module.Queue(module.Ticket())]
