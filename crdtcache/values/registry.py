@@ -34,11 +34,11 @@ from crdtcache.core.entry import Packed
 from crdtcache.errors import ConfigError, EncodeError
 from crdtcache.values.attributes import ClassCodec, Layout
 from crdtcache.values.class_names import fingerprint, full_name, own_name, parametrized, shape
-from crdtcache.values.libraries import class_named, is_mapped, name_of, reader_named, writer_for
+from crdtcache.values.libraries import class_named, is_mapped, loaded, name_of, reader_named, writer_for
 from crdtcache.values.native_format import handles
 from crdtcache.values.object_graphs import Graph, is_for_key
 from crdtcache.values.records import codec_of, is_record, named_fields, similar_tuple
-from crdtcache.values.subclasses import adds, plain_writer, scalar_of
+from crdtcache.values.subclasses import adds, plain_writer, put_together, scalar_of, taken_apart
 from crdtcache.values.type_hints import Hints
 from crdtcache.values.value_types import ATOM_WRITERS, write_path
 
@@ -87,6 +87,8 @@ _data_only: Final = ContextVar("data_only", default=False)
 # True inside `learning_classes`.
 _is_learning: Final = ContextVar("is_learning", default=False)
 _LONGEST_NAME: Final = 300
+_SUBCLASS: Final = "subclass:"  # begins the stored name of a subclass of a built-in type
+_STAND_INS: Final = ("freezegun.", "asyncpg.")  # their classes pose as `datetime` and `UUID`
 _MOST_LEARNED: Final = 2_000  # a program may make a new class for each call
 
 # The encoders of the classes that are known only from results of cached functions. They stay out of `WRITERS`, because
@@ -322,6 +324,8 @@ def writer_of(kind: type) -> Callable[[Any], object] | None:
     """
     write = WRITERS.get(kind) or _writer_of_family(kind)
     for_result = is_result.get()
+    if for_result and write is None and not is_for_key() and (write := _writer_of_subclass(kind)):
+        return write
     if kind not in WRITERS:
         if not (_is_learning.get() or (_needs_no_register(kind, for_result) and not is_for_key())):
             return write
@@ -330,6 +334,17 @@ def writer_of(kind: type) -> Callable[[Any], object] | None:
             return write
         write = _learned[kind]
     return _shaped.get(kind) or _with_shape(kind, write) if for_result and write is not None else write
+
+
+@functools.lru_cache(maxsize=512)
+def _writer_of_subclass(kind: type) -> Callable[[Any], object] | None:
+    """The encoder for results that keeps `kind`, if `set` would store its objects as a built-in type."""
+    is_exempt = kind in BUILT_IN or is_record(kind) or kind.__module__.startswith(_STAND_INS)
+    if is_exempt or plain_writer(kind) is None:
+        return None
+    if kind.__module__ == "numpy" and (of_scalars := writer_for(loaded("numpy").void)):
+        return _named_writer(*of_scalars, _NAMED_END)
+    return _named_writer(_SUBCLASS + name_of(kind), taken_apart, _NAMED_END)
 
 
 @functools.lru_cache(maxsize=512)
@@ -377,6 +392,8 @@ def _plain_first(kind: type, write: Callable[[Any], object]) -> Callable[[Any], 
         return write
 
     def write_either(scalar: object) -> object:
+        if is_result.get():
+            return write(scalar)
         with suppress(EncodeError, KeyError):
             plain = to_plain(scalar)
             return ATOM_WRITERS[type(plain)](plain)
@@ -441,6 +458,9 @@ def _known(name: object) -> _Known | None:
     if name not in _named and not _data_only.get():
         if (read := reader_named(name)) is not None:
             return _Known(_OfLibrary, read)
+        if name.startswith(_SUBCLASS):
+            kind = class_named(name.removeprefix(_SUBCLASS))
+            return _Known(kind, functools.partial(put_together, kind)) if kind and _writer_of_subclass(kind) else None
         bare, is_shaped, _ = name.partition("#")
         if bare not in _named:
             _register_late(kind := _loaded(bare))

@@ -1,7 +1,8 @@
 """Subclasses of built-in types: which of them are stored as the type that they extend.
 
 Numpy's scalars and freezegun's datetimes are equal to a plain value, and are stored as that. A `StrEnum` member stands
-for its text only in a key. In a value it stays a member (`registry`).
+for its text only in a key. In a value it stays a member (`registry`). The result of a function keeps all such classes
+(`taken_apart`), because a hit must return what the miss has returned.
 
 Decision: an object is refused if its class adds attributes, or if no plain value is equal to it. For example, a
 `pendulum.DateTime` would come back as a `datetime`. A cached function's result would then have pendulum's methods after
@@ -16,10 +17,11 @@ import uuid
 from collections.abc import Callable, Iterable
 from datetime import time, timedelta
 from decimal import Decimal
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from crdtcache.core.entry import MAX_KEY_DEPTH
 from crdtcache.errors import EncodeError, KeyTypeError
+from crdtcache.values.libraries import class_named, name_of
 from crdtcache.values.value_types import Real
 
 # For each scalar type, the function that converts an object of a subclass to exactly that type. The first match is
@@ -89,6 +91,44 @@ def plain_writer(kind: type) -> Callable[[Any], object] | None:
         return plain
 
     return write
+
+
+known_plain_writer: Final[Callable[[type], Callable[[Any], object] | None]] = functools.lru_cache(512)(plain_writer)
+"""`plain_writer`, remembered for each class."""
+
+
+def taken_apart(obj: Any) -> list[object]:
+    """The plain value that `obj` equals, and its attributes. Its class must have a `plain_writer`."""
+    kind = type(obj)
+    if kind is memoryview and obj.ndim == 1:
+        return [bytes(obj), obj.format]
+    has_slots = any(vars(each).get("__slots__") for each in kind.__mro__ if each is not uuid.UUID)
+    if has_slots or kind is memoryview or class_named(name_of(kind)) is not kind:
+        raise EncodeError(f"a hit could not return a {kind.__qualname__}; convert it, or register() its class")
+    parts = [cast("Callable[[Any], object]", known_plain_writer(kind))(obj), getattr(obj, "__dict__", {})]
+    put_together(kind, parts)  # it raises for a class in C that has a state of its own
+    return parts
+
+
+def put_together(kind: Any, parts: list[Any]) -> object:
+    """The object of `kind` that `taken_apart` has described. No constructor of `kind` runs."""
+    plain: Any = parts[0]
+    attributes = parts[1]
+    base: Any = next(each for each in (*_SCALARS, *_CONTAINERS) if issubclass(kind, each))
+    expected: object = bytes if base in (bytearray, memoryview) else base
+    if type(plain) is not expected:
+        raise EncodeError(f"a {kind.__qualname__} cannot be built from a {type(plain).__name__}")
+    if base is memoryview:
+        return memoryview(plain).cast(attributes)
+    arguments = plain.__reduce_ex__(4)[1] if base in (Real.datetime, Real.date, time, timedelta) else (plain,)
+    obj = base.__new__(kind) if base is uuid.UUID else base.__new__(kind, *arguments)
+    if base is uuid.UUID:
+        base.__init__(obj, int=plain.int)
+    elif base in (dict, list, set, bytearray):
+        base.__init__(obj, plain)
+    if attributes:
+        vars(obj).update(attributes)
+    return obj
 
 
 def plain_key(key: Any, depth: int = 0) -> Any:
