@@ -14,9 +14,10 @@ from __future__ import annotations
 
 import functools
 import sys
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Mapping
 from typing import Any, Final
 
+from crdtcache.loading.keys.call_keys import KeyOf
 from crdtcache.loading.loader_api import LoaderApi
 from crdtcache.loading.routes import find_view
 from crdtcache.native import compiled
@@ -42,11 +43,19 @@ _followed: Final[set[str]] = set()
 
 
 class RouteCheck:
-    """Keeps the cached `function` from using the cache if it is a route. Any other pays only in its first call."""
+    """Keeps the cached `function` from using the cache if it is a route.
 
-    def __init__(self, cache: LoaderApi, name: str, function: Callable[..., Any]) -> None:
+    Each miss asks, so no result for a request is stored. A hit asks only in the first call, unless the function is
+    known to take a request or has an optional argument outside its key, which may be one the next time.
+    """
+
+    def __init__(self, cache: LoaderApi, key_of: KeyOf, function: Callable[..., Any]) -> None:
         self._cache = cache
-        self._name = name
+        self._name = key_of.name
+        parameters = key_of.signature.parameters
+        self._unkeyed = [each for name, each in parameters.items() if name in key_of.ignored or not key_of.repeats]
+        self._checks_hits = any(each.default is not each.empty for each in self._unkeyed)
+        self._is_first_call = True
         self._function = function
         self._is_routed = False
         #: Whether the next call must ask `refuses`.
@@ -74,16 +83,23 @@ class RouteCheck:
         if self._native is not None:
             self._native.is_route = may_be_route
 
-    def refuses(self, arguments: Iterable[object]) -> bool:
+    def refuses(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> bool:
         """Whether the call with these arguments must run without the cache."""
-        if self._is_routed or self.is_flask_view():
+        arguments = (*args, *kwargs.values())
+        if self._is_routed or (self._is_first_call and self.is_flask_view()):
             self.note_route()
             fault = "it is a route or a view"
-        elif any(map(_is_of_a_request, map(type, arguments))):
+        elif _has_request(arguments):
+            self._checks_hits = True
+            self._suspect(may_be_route=True)
             fault = "it takes a request"
+        elif not self._is_first_call:
+            return False
         else:
             follow_frameworks()  # one may have been imported after the function
-            self._suspect(may_be_route=False)
+            self._is_first_call = False
+            self._checks_hits |= bool(self._unkeyed) and any(each is None for each in arguments)
+            self._suspect(may_be_route=self._checks_hits)
             if self._is_routed:  # another thread has noted that meanwhile
                 self.note_route()
             return self._is_routed
@@ -95,6 +111,12 @@ class RouteCheck:
         """Whether the request is routed to the function, which Flask-RESTful may have decorated only just now."""
         own = [getattr(layer, "__func__", layer) for layer in find_view.layers_of(self._function)]
         return any(layer is each for layer in find_view.with_hidden(find_view.flask_view()) for each in own)
+
+
+def _has_request(arguments: tuple[object, ...]) -> bool:
+    """Flask's `request` is a proxy. Asking an argument for its `__class__` would evaluate any other lazy object."""
+    of_flask = getattr(sys.modules.get("flask"), "request", arguments)
+    return any(map(_is_of_a_request, map(type, arguments))) or id(of_flask) in map(id, arguments)
 
 
 @functools.lru_cache(maxsize=256)
