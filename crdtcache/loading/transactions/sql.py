@@ -11,15 +11,26 @@ _READING: Final = frozenset({"SELECT", "SHOW", "SET", "BEGIN", "SAVEPOINT", "REL
 _TEXT_OR_COMMENT: Final = re.compile(r"'[^']*'|--[^\n]*|/\*.*?\*/", re.DOTALL)
 _WRITING: Final = re.compile(r"\b(?:INSERT|(?<!FOR )(?<!KEY )UPDATE|DELETE|MERGE|REPLACE\s+INTO)\b", re.IGNORECASE)
 _BEFORE_PARENTHESIS: Final = re.compile(r"""\b(\w+)["`\]]?\s*\(""")
+#: The keywords, types and built-in functions that may stand before a parenthesis. A name that it lacks costs misses.
 _HARMLESS: Final = re.compile(
     r"SELECT|FROM|JOIN|ON|USING|WHERE|AND|OR|NOT|IN|AS|EXISTS|ANY|ALL|UNION|DISTINCT|BY|HAVING|OVER|FILTER|LATERAL"
-    r"|I?LIKE|WHEN|THEN|ELSE|CAST|VARCHAR|NUMERIC|COALESCE|NULLIF|COUNT|MIN|MAX|SUM|AVG|ROUND|ABS|ROW_NUMBER|RANK"
-    r"|LOWER|UPPER|LENGTH|CONCAT|NOW|DATE|DATE_TRUNC|EXTRACT|JSON_EXTRACT|JSON_QUOTE|SET_CONFIG|CURRENT_SETTING",
+    r"|I?LIKE|WHEN|THEN|ELSE|CASE|BETWEEN|VALUES|EXCEPT|INTERSECT|GROUP|LIMIT|OFFSET|ROW|TOP|INDEX|MATERIALIZED|ZONE"
+    r"|CAST|CONVERT|N?(VAR)?CHAR|NUMERIC|DECIMAL|COALESCE|NULLIF|I?IF|I[FS]NULL|NVL|GREATEST|LEAST|ROLLUP|CUBE|UNNEST"
+    r"|COUNT|MIN|MAX|SUM|AVG|STDDEV\w*|VARIANCE|VAR_(POP|SAMP)|BOOL_(AND|OR)|PERCENTILE_(CONT|DISC)|GROUP_CONCAT"
+    r"|ROW_NUMBER|(DENSE_|PERCENT_)?RANK|NTILE|LAG|LEAD|(FIRST|LAST|NTH)_VALUE|GENERATE_SERIES|VERSION"
+    r"|ROUND|ABS|FLOOR|CEIL(ING)?|MOD|POW(ER)?|SQRT|EXP|LN|LOG|SIGN|TRUNC|A?(SIN|COS|TAN)|RADIANS|RAND(OM)?"
+    r"|LOWER|UPPER|(CHAR_)?LENGTH|CONCAT(_WS)?|SUBSTR(ING)?|[LRB]?TRIM|[LR]PAD|LEFT|RIGHT|REPLACE|POSITION|STRPOS|INSTR"
+    r"|SPLIT_PART|MD5|MATCH|AGAINST|SIMILARITY|UNACCENT|\w+_TSQUERY|SETWEIGHT|CARDINALITY|SET_CONFIG|CURRENT_SETTING"
+    r"|NOW|AGE|DATE(TIME|DIFF|_TRUNC|_PART|_FORMAT|_ADD|_SUB)?|TIME(STAMP|ZONE)?|EXTRACT|YEAR|MONTH|DAY|STRFTIME"
+    r"|CONVERT_TZ|STATEMENT_TIMESTAMP|(ARRAY|STRING|JSONB?|REGEXP|TO|TS|ST|DJANGO)_\w+|ARRAY|ROW_TO_JSON",
     re.IGNORECASE,
 )
-#: A query that has no table, or a function in its place. That is how a program calls a function for its effect.
-_FROM: Final = re.compile(r"\bFROM\b(\s+[\w.\"`]+\s*\()?", re.IGNORECASE)
-_OF_POSTGRES: Final = re.compile(r"\b(?:pg_\w+|version|unnest|generate_series)\s*\(", re.IGNORECASE)
+#: An alias, a type or a common table, whose parenthesis calls nothing.
+_NO_CALL: Final = re.compile(
+    r"""(?:\bAS\s+|::)["`]?\w+["`]?\s*\(|(?:\bWITH|\bRECURSIVE|\),)\s*["`]?\w+["`]?\s*\([^()]*\)\s*AS\s*\(""",
+    re.IGNORECASE,
+)
+_OF_POSTGRES: Final = re.compile(r"\bpg_\w+\s*\(", re.IGNORECASE)
 
 
 def first_word(statement: str) -> str:
@@ -42,10 +53,10 @@ def calls_function(query: str) -> bool:
     return not all(map(_HARMLESS.fullmatch, _BEFORE_PARENTHESIS.findall(query)))
 
 
-def _only_calls(query: str) -> bool:
-    """Whether `query` calls an unknown function, and reads no table, as `SELECT transfer(1, 2)` does."""
-    code = _TEXT_OR_COMMENT.sub(" ", query)
-    return first_word(code) == "SELECT" and all(_FROM.findall(code)) and calls_function(_OF_POSTGRES.sub("(", code))
+def _calls_own_function(query: str) -> bool:
+    """Whether `query` calls a function that the database does not bring along, as `SELECT transfer(1, 2)` does."""
+    code = _NO_CALL.sub(",(", _OF_POSTGRES.sub(",(", _TEXT_OR_COMMENT.sub(" ", query)))
+    return first_word(query) != "PRAGMA" and calls_function(code)
 
 
 class Traits(NamedTuple):
@@ -59,5 +70,5 @@ class Traits(NamedTuple):
 @functools.lru_cache(maxsize=256)
 def traits_of(script: str) -> Traits:
     """Those of `script`. A program repeats its statements, so they are remembered."""
-    writes = may_write(script) or _only_calls(script)
+    writes = may_write(script) or _calls_own_function(script)
     return Traits(first_word(script) == "ROLLBACK", writes, writes or calls_function(script))

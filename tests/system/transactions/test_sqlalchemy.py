@@ -276,7 +276,7 @@ def test_an_invalidation_after_a_refresh_is_repeated_only_for_a_later_write(sess
     assert ("list" in cache) is not writes_later
 
 
-@pytest.mark.parametrize("statement", ["update item set price = 8", "select random()", 'select "random" ()'])
+@pytest.mark.parametrize("statement", ["update item set price = 8", "select changes()", 'select "changes" ()'])
 def test_what_may_write_after_a_refresh_waits_for_its_own_commit(sessions, cache, price, statement):
     @cache.writes("saved")
     def save(session):
