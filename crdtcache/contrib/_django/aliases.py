@@ -14,11 +14,14 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
 
+from django.conf import settings
 from django.core.cache import caches
 from django.core.exceptions import ImproperlyConfigured
+from django.utils.module_loading import import_string
 
 from crdtcache import ConfigError
 from crdtcache.config.names import warn_unless_bare
+from crdtcache.contrib._django.places import adapter_of
 from crdtcache.contrib._shared.first_use import FirstUse, failed_start_logged, is_first_request
 from crdtcache.contrib.django_settings import own_aliases
 
@@ -42,6 +45,22 @@ def namespace_of(options: Mapping[str, Any]) -> str:
 def site_namespaces() -> set[str]:
     """The NAMESPACE of each alias that has one."""
     return {namespace_of(params.get("OPTIONS", {})) for params in own_aliases().values()} - {""}
+
+
+def sessions_of_twin(backend: Any) -> str:
+    """The prefix of the sessions, if another alias keeps them among the keys of `backend`, which has no NAMESPACE."""
+    twins = [
+        alias
+        for alias, params in own_aliases().items()
+        if params.get("KEY_PREFIX", "") == backend.key_prefix and not namespace_of(params.get("OPTIONS", {}))
+    ]
+    if len(twins) < 2 or settings.SESSION_CACHE_ALIAS not in twins:
+        return ""
+    keeper = adapter_of(caches[settings.SESSION_CACHE_ALIAS])
+    clusters = {each._first_use.internals.settings.cluster for each in (keeper, backend)}  # noqa: SLF001 - of ours
+    if keeper is backend or len(clusters) > 1:
+        return ""
+    return str(getattr(import_string(f"{settings.SESSION_ENGINE}.SessionStore"), "cache_key_prefix", ""))
 
 
 def join_once(**_: object) -> None:

@@ -36,6 +36,10 @@ class AliasKeys:
     def _beginning_of(self, version: int) -> str:
         return commonprefix([self._make_key(key, version) for key in _PROBES])  # noqa: RUF071 - no paths
 
+    def owns(self, key: str) -> bool:
+        """Whether `key`, which begins with `stem`, is the alias's key for any version."""
+        return key.startswith(self.beginning) or self.is_of_other_version(key)
+
     def is_of_other_version(self, key: str) -> bool:
         """Whether `key`, which begins with `stem`, is the alias's key for another version."""
         if key.startswith(self.beginning):

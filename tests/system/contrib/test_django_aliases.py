@@ -238,3 +238,29 @@ def test_a_clear_finds_the_keys_of_each_key_function_or_refuses():
     assert cache.node["shop:menu"] == 1
     """
     )
+
+
+def test_a_clear_leaves_the_sessions_of_another_alias_with_the_same_prefix():
+    script("""
+    import asyncio, django
+    from django.conf import settings
+    alias = {"BACKEND": "crdtcache.contrib.django.CrdtCache", "LOCATION": "crdtcache:///one?listen=none"}
+    settings.configure(
+        SECRET_KEY="tests only", CACHES={"default": alias, "sessions": alias},
+        SESSION_ENGINE="django.contrib.sessions.backends.cache", SESSION_CACHE_ALIAS="sessions",
+    )
+    django.setup()
+    from django.contrib.sessions.backends.cache import SessionStore
+    from django.core.cache import cache, caches
+    session = SessionStore()
+    session["user"] = "ada"
+    session.save()
+    for clear in cache.clear, lambda: asyncio.run(cache.aclear()):
+        cache.set("page", 1)
+        cache.set("page", 2, version=2)
+        clear()
+        assert (cache.get("page"), cache.get("page", version=2)) == (None, None)
+        assert SessionStore(session.session_key).get("user") == "ada"
+    caches["sessions"].clear()
+    assert SessionStore(session.session_key).get("user") is None
+    """)

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import flask
 import pytest
 
+from crdtcache import Node
 from crdtcache.contrib._shared.former_keys import SHORT_S
 from crdtcache.contrib._shared.internals import Internals
 from crdtcache.contrib.flask import CrdtCache
-from crdtcache.testing import LocalCluster
+from crdtcache.contrib.sessions import Sessions
+from crdtcache.testing import FakeClock, LocalCluster
 
 
 @pytest.fixture
@@ -65,7 +68,7 @@ def test_a_limit_of_older_workers_goes_on_and_expires(node):
     assert cache._add("hits", 0, 600)
     assert (cache.add("hits", 0, 600), cache.inc("hits"), cache.inc("hits")) == (False, 1, 2)
     assert node.ttl("hits") <= 600
-    assert not cache.has("hits")
+    assert cache.get("hits") == 2
 
 
 def test_without_older_workers_the_values_of_others_stay(node):
@@ -76,3 +79,40 @@ def test_without_older_workers_the_values_of_others_stay(node):
     assert cache.set("price", "ours", 3_600)
     assert node["price"] == "theirs"
     assert node.ttl("flask_cache_:price") > SHORT_S
+
+
+@pytest.mark.parametrize("key", ["price", ("price", 7)])
+@pytest.mark.parametrize(
+    "change",
+    [
+        CrdtCache.delete,
+        CrdtCache.delete_many,
+        lambda cache, key: cache.set(key, "new", 5),
+        lambda cache, _: cache.clear(),
+    ],
+)
+def test_a_former_value_is_read_until_the_cache_changes_it(tmp_path, key, change):
+    clock = FakeClock()
+    with Node(listen=None, path=tmp_path, clock=clock) as node:
+        node.set_many({key: "old", "count": 5}, ttl="1h")
+    clock.tick(10)
+    with Node(listen=None, path=tmp_path, clock=clock) as node:
+        cache = CrdtCache(node)
+        assert (cache.get_many(key), cache.has(key), cache.add(key, "other")) == (["old"], True, False)
+        assert CrdtCache(node, namespace="shop").get(key) is None
+        assert (cache.inc("count"), cache.inc("count"), cache.get("count")) == (6, 7, 7)
+        change(cache, key)
+        clock.tick(3_000)
+        assert (cache.get(key), node[key]) == (None, "old")
+
+
+def test_the_clear_of_a_session_cache_without_a_prefix_leaves_those_of_the_class_sessions(node):
+    app, cache, sessions = flask.Flask(__name__), CrdtCache(node), Sessions(node)
+    app.config["SESSION_CACHELIB"] = cache
+    token = sessions.log_in(42)
+    node["session:former"] = {"user": 42}
+    with app.app_context():
+        cache.set("session:new", {"user": 42})
+        cache.clear()
+        assert cache.get_many("session:new", "session:former") == [None, None]
+    assert sessions.get(token) == {"user": 42}
