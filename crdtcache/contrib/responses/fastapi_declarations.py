@@ -7,14 +7,19 @@ underscores then count as they do in its release.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Any, get_args
+from typing import Any, Final, get_args
 
 from fastapi.dependencies.utils import get_dependant, request_params_to_args
 from fastapi.security import APIKeyCookie, APIKeyHeader
 from starlette.datastructures import Headers
 
 from crdtcache.contrib.responses.request_keys import KeyRule, cookie_input
+from crdtcache.loading.keys.function_names import plain_name
 from crdtcache.loading.routes.request_reads import ALL_HEADERS
+
+_PARTS: Final = ("path", "query", "header", "cookie", "body")
+#: This dependency takes the request only to find the node of the app.
+_NODE_DEPENDENCY: Final = "crdtcache.contrib.fastapi.current"
 
 
 class _NoValues(dict[str, str]):
@@ -58,13 +63,26 @@ def rule_for(rule: KeyRule, routes: Iterable[Any], ignored_query: list[str], ove
     return KeyRule(rule.vary, rule.ignore, ignored_query, credentials, declared)
 
 
+def plain_parameters(route: Any, overrides: Mapping[Any, Any]) -> set[str]:
+    """The parameters of `route` whose dependencies take nothing from the request."""
+    dependencies = route.dependant.dependencies
+    return {each.name for each in dependencies if not any(map(_takes_input, _with_dependencies(each, overrides)))}
+
+
+def _takes_input(dependant: Any) -> bool:
+    if plain_name(dependant.call) == _NODE_DEPENDENCY:
+        return False
+    takes_request = dependant.request_param_name or dependant.http_connection_param_name
+    return bool(takes_request) or any(getattr(dependant, f"{part}_params") for part in _PARTS)
+
+
 def _with_dependencies(dependant: Any, overrides: Mapping[Any, Any]) -> Iterator[Any]:
-    """`dependant` and all below it. `overrides` is the app's `dependency_overrides`."""
+    """`dependant` or its override, and all below that. `overrides` is the app's `dependency_overrides`."""
+    if overrides and (override := overrides.get(dependant.call)) is not None:
+        dependant = get_dependant(path=dependant.path, call=override)
     yield dependant
     for dependency in dependant.dependencies:
-        override = overrides.get(dependency.call) if overrides else None
-        used = dependency if override is None else get_dependant(path=dependency.path, call=override)
-        yield from _with_dependencies(used, overrides)
+        yield from _with_dependencies(dependency, overrides)
 
 
 def _names(fields: list[Any], empty: _NoValues) -> set[str] | None:

@@ -18,7 +18,7 @@ from starlette.types import Scope
 
 from crdtcache import Node
 from crdtcache.contrib.responses.fastapi_apps import follow_apps, reads_so_far
-from crdtcache.contrib.responses.fastapi_declarations import rule_for
+from crdtcache.contrib.responses.fastapi_declarations import plain_parameters, rule_for
 from crdtcache.contrib.responses.fastapi_rendering import Renderer
 from crdtcache.contrib.responses.fastapi_visits import RequestObjects, RouteVisit, decoded
 from crdtcache.contrib.responses.options import Options, RouteOptions
@@ -27,7 +27,6 @@ from crdtcache.contrib.responses.pages import may_use_cache
 from crdtcache.contrib.responses.request_keys import Headers, KeyRule, RequestKey
 from crdtcache.loading.functions.cached import check_function, is_async
 from crdtcache.loading.routes.find_view import as_page, hidden_page, included_routes, inclusions_of, layers_of
-from crdtcache.loading.routes.inputs import Input, RouteInputs
 
 #: FastAPI gives each of these to one parameter only. So the endpoint adds a parameter if the function has none.
 _NEEDED: Final = (Request, Response, BackgroundTasks)
@@ -135,16 +134,17 @@ class CachedRoute:
         return facts
 
     def _place(self, route: Any, scope: Scope) -> _RouteFacts:
-        inputs = RouteInputs(route, scope)
-        plain = {name for name, taken in inputs.by_parameter().items() if not taken}
-        direct = inputs.direct()
-        app = scope.get("app")
-        named = self._route.parameters.ignored
-        query = [each.name for name, each in direct.items() if name in named and each.part == "query"]
-        rule = rule_for(self._route.rule, inclusions_of(app, route), query, inputs.overrides)
-        ignored = {name for name, each in direct.items() if _is_ignored(each, rule)}
-        ignored |= self._needed.keys() - self._added.keys()
-        return _RouteFacts(app, Renderer(app, route), rule, plain, ignored)
+        app, own = scope.get("app"), route.dependant
+        overrides = getattr(app, "dependency_overrides", {})
+        # A route does not know the parameters in the prefix of its router, and lists them with the query.
+        in_query = [each for each in own.query_params if each.alias not in scope.get("path_params", ())]
+        query = [each.alias for each in in_query if each.name in self._route.parameters.ignored]
+        rule = rule_for(self._route.rule, inclusions_of(app, route), query, overrides)
+        ignored = self._needed.keys() - self._added.keys()
+        ignored |= {each.name for each in in_query if rule.ignores_query(each.alias)}
+        ignored |= {each.name for each in own.header_params if rule.ignores_header(each.alias.lower())}
+        ignored |= {each.name for each in own.cookie_params if rule.ignores_cookie(each.alias)}
+        return _RouteFacts(app, Renderer(app, route), rule, plain_parameters(route, overrides), ignored)
 
     def _warn_if_hidden(self, app: object) -> None:
         if self._has_sought_route:
@@ -172,11 +172,6 @@ def _is_connection(value: object) -> bool:
     if has("execute"):
         return any(map(has, ("fetchone", "transaction", "rollback")))
     return has("rollback") and has("cursor")
-
-
-def _is_ignored(taken: Input, rule: KeyRule) -> bool:
-    tests = {"header": rule.ignores_header, "cookie": rule.ignores_cookie, "query": rule.ignores_query}
-    return taken.part in tests and tests[taken.part](taken.name)
 
 
 def _key(request: Request, headers: Headers, arguments: list[tuple[str, object]], rule: KeyRule) -> RequestKey:

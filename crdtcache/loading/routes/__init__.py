@@ -1,5 +1,5 @@
 """Knows the routes of web frameworks. `route_check` keeps `cached` from caching one.
 
-The rest serves `contrib.responses`, which caches whole pages. `find_view` finds the function behind a route, and
-`inputs` what it declares. `request_reads` notices what a run reads, and `side_effects` what a hit would not repeat.
+The rest serves `contrib.responses`, which caches whole pages. `find_view` finds the function behind a route.
+`request_reads` notices what a run reads, and `side_effects` what a hit would not repeat.
 """
