@@ -26,7 +26,7 @@ import functools
 import hashlib
 from collections.abc import Callable, Collection, Iterator
 from types import CellType, CodeType, FunctionType, MethodType
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from crdtcache.errors import ConfigError, EncodeError, ValueTooLarge
 from crdtcache.loading.keys.class_definitions import UnknownParts, class_name, unknown_parts, weak
@@ -216,23 +216,41 @@ def _variables(function: Any, ignore: Collection[str]) -> Iterator[tuple[str, _V
     for name, value in _outside(function):
         parts = _Parts([function], [], [], [], [], [])
         if name not in ignore:
-            _add_value(parts, name, value, ())
+            _add_value(parts, name, value, ignore)
             if not parts.later:
                 fixed = [*parts.fixed, len(parts.others)]
                 yield name, _Variable(weak(value), fixed, [weak(each) for _, each in parts.others])
+
+
+_Firsts: TypeAlias = dict[tuple[object, ...], tuple[list[CodeType], dict[str, _Variable]]]
+"""For a name or template and the code of a function, the variables of the first such function."""
+
+
+def _refuse_second(
+    firsts: _Firsts, name: str, codes: list[CodeType], function: Any, ignore: Collection[str], problem: str
+) -> None:
+    """Raises `ConfigError` if the first function with this `name` and these `codes` had other variables."""
+    own = dict(_variables(function, ignore))
+    if len(firsts) >= _REMEMBERED:
+        firsts.pop(next(iter(firsts)), None)
+    _, first = firsts.setdefault((name, plain_name(function), *map(id, codes)), (codes, own))
+    if differ := [each for each in sorted(own.keys() & first.keys()) if own[each].differs(first[each])]:
+        raise ConfigError(
+            f"a second {plain_name(function)} would be given the results of the first: "
+            f"{problem.format(', '.join(differ))}, or write ignore={differ!r} if the results do not depend on it"
+        )
 
 
 class FunctionNames:
     """The functions of one node by name, to refuse a second one that would be given the results of the first."""
 
     def __init__(self) -> None:
-        self._taken: dict[str, tuple[list[CodeType], list[tuple[str, Callable[[], object]]]]] = {}
+        self._taken: _Firsts = {}
         self._classes: dict[str, UnknownParts] = {}
         self.templates = Templates()
         #: Why the node refuses each function whose keys are not `spelled_keys`, or "".
         self.refusal = ""
-        #: For a template and the code of a function, what identifies the value of each variable from outside.
-        self._closures: dict[tuple[str, str, int], tuple[CodeType, dict[str, _Variable]]] = {}
+        self._closures: _Firsts = {}
 
     def check_class(self, kind: type) -> None:
         """Raises `EncodeError` if the name of `kind` in keys has stood for a class that may be different."""
@@ -250,19 +268,9 @@ class FunctionNames:
 
     def add_closure(self, function: Any, ignore: Collection[str], template: str) -> None:
         """Raises `ConfigError` if the same `def` has made a function with this `template` and other variables."""
-        if not isinstance(code := getattr(function, "__code__", None), CodeType):
-            return
-        own = dict(_variables(function, ignore))
-        if len(self._closures) >= _REMEMBERED:
-            self._closures.pop(next(iter(self._closures)), None)
-        _, first = self._closures.setdefault((template, plain_name(function), id(code)), (code, own))
-        differ = [name for name in sorted(own.keys() & first.keys()) if own[name].differs(first[name])]
-        if differ:
-            raise ConfigError(
-                f"a second {plain_name(function)} would be given the results of the first: they have one template, and "
-                f"differ in {', '.join(differ)}; put that into the template, or write ignore={differ!r} if the results "
-                "do not depend on it"
-            )
+        if isinstance(code := getattr(function, "__code__", None), CodeType):
+            problem = "they have one template, and differ in {}; put that into the template"
+            _refuse_second(self._closures, template, [code], function, ignore, problem)
 
     def forget_closures(self) -> None:
         """Note that the cache is empty, so that the next test may call an app's factory with other settings."""
@@ -279,24 +287,9 @@ class FunctionNames:
         if parts.later and not needed:
             return "", parts.later
         name = _named(function, parts)
-        codes, others = self._taken.get(name, (None, []))
-        if codes is not None and len(codes) == len(parts.codes) and all(map(_same, codes, parts.codes)):
-            # Compare the two functions' closure variables that are not part of their name. Skip those that either
-            # function lists in `ignore=`.
-            before = [(each, value) for each, value in others if each not in ignore]
-            after = [(each, value) for each, value in parts.others if each in dict(before)]
-            pairs = zip(before, after, strict=False)
-            differ = [each for (each, value), (_, own) in pairs if not _same(value(), own)]
-            if differ:
-                raise ConfigError(
-                    f"a second {plain_name(function)} would be given the results of the first: they differ only in "
-                    f"{', '.join(differ)}, which cannot be part of a key; pass it as an argument, leave it out with "
-                    f"ignore={differ!r} if the results do not depend on it, or give each a key= of its own"
-                )
-        elif parts.others:
-            if len(self._taken) >= _REMEMBERED:
-                del self._taken[next(iter(self._taken))]
-            self._taken[name] = parts.codes, [(each, weak(value)) for each, value in parts.others]
+        if parts.others:
+            problem = "they differ only in {}, which cannot be part of a key; pass it as an argument, give each a key="
+            _refuse_second(self._taken, name, parts.codes, function, ignore, problem)
         return name, parts.later
 
 

@@ -218,7 +218,7 @@ def test_functions_that_use_two_of_one_kind(node):
     assert (both(scaled(1), scaled(2))(1), both(scaled(1), scaled(3))(1)) == ((1, 2), (1, 3))
     ada, bob, eve = (SimpleNamespace(user=name) for name in ("ada", "bob", "eve"))
     assert both(reader(ada), reader(eve))(1) == (("ada", 1), ("eve", 1))
-    with pytest.raises(ConfigError, match="they differ only in client"):
+    with pytest.raises(ConfigError, match="they differ only in one"):
         both(reader(bob), reader(eve))
 
 
