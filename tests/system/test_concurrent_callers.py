@@ -123,7 +123,7 @@ def put_to_work(node, peer, told):
         return 2 * n
 
     def is_over():
-        # Two writes conflict only by chance. A busy machine makes too few conflicts and steps in the usual time.
+        # A busy machine makes too few events and steps in the usual time.
         is_enough = told >= EVENTS and all(work.steps > LEAST_STEPS for work in works)
         return time.monotonic() - began > (SECONDS if is_enough else SECONDS + LIMIT_S)
 
@@ -146,6 +146,10 @@ def put_to_work(node, peer, told):
         thread.start()
     while any(thread.is_alive() for thread in threads):
         with node.on(*EVENTS, call=lambda event: told.add(event.kind)):
+            with node._assembly.state.lock:  # so neither write sees the other
+                peer["conflict"] = "loses"
+                time.sleep(0.002)
+                node["conflict"] = "wins"
             time.sleep(0.2)
         time.sleep(0.2)  # nobody listens: a `set` takes its shortest way
         with node._assembly.state.lock:
