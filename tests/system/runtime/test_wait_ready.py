@@ -70,6 +70,8 @@ def test_a_log_in_waits_for_a_joiner_only_if_that_serves_already(site, monkeypat
         assert writer.wait_replicated(to="region", timeout=0.2 if serves_early else 20).ok != serves_early
     is_over = True
     assert joiner.wait_ready(20)
+    if serves_early:  # it was ready before the write, whose wait has failed
+        assert writer.wait_replicated(to="region", timeout=20).ok
     assert joiner["session"] == "Ada"
 
 
