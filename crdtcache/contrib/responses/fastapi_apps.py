@@ -84,7 +84,7 @@ def _cookies(parse: Callable[[Any], Any], request: HTTPConnection) -> Any:
     if (answer := scope.get(_KEY)) is None:
         return parse(request)
     cookies = unnoted(answer.reads, parse, request)
-    if sys._getframe(1).f_globals["__name__"] == "fastapi.dependencies.utils":  # noqa: SLF001
+    if sys._getframe(1).f_globals.get("__name__") == "fastapi.dependencies.utils":  # noqa: SLF001
         return dict(dict.items(cookies))  # it may go through all, but passes on only the declared ones
     endpoint = getattr(scope.get("route"), "endpoint", None)
     if type(cookies) is dict and (endpoint is None or is_page(endpoint)):
