@@ -30,7 +30,7 @@ SLACK_MS: Final = 60_000
 SESSION_LEAD_MS: Final = 600_000
 """While no sessions are evicted, an extension may make one look so much newer than its tags, which saves their touches.
 
-Key GC spares the tags of a value in memory (`needed_tags`), so this matters only to a session that is evicted later.
+Key GC retains the tags of a value in memory (`needed_tags`), so this matters only to a session that is evicted later.
 """
 
 _LONGEST_COVER: Final = 600_000 << COUNTER_BITS
