@@ -6,11 +6,11 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from crdtcache.admin.inspect_key import time_text, written_text
-from crdtcache.cache.special_tag_versions import PROVISIONAL, is_shared, list_key, listed_in
+from crdtcache.cache.special_tag_versions import PLACEHOLDER, PROVISIONAL, is_shared, list_key, listed_in
 from crdtcache.cache.state.node_state import NodeState
 from crdtcache.cache.tags import VOID
 from crdtcache.core.clock import stamp_ms
-from crdtcache.core.entry import AS_OF, EXPIRES, STAMP, Entry, Key, is_own_tag, version_of
+from crdtcache.core.entry import AS_OF, EXPIRES, STAMP, VALUE, Entry, Key, is_own_tag, version_of
 from crdtcache.core.map.internal_keys import TAG, is_tag
 from crdtcache.core.wire.regional import key_region, plain_key_of
 from crdtcache.loading.freshness import fresh_until_ms
@@ -43,6 +43,8 @@ class ValueInspector:
 
     def why_invalid(self) -> str:
         """Which tag hides the value, and when and where it has changed. "" if none does."""
+        if self._entry[VALUE] == PLACEHOLDER:
+            return "its function has run, but the result was not stored"
         for tag_version in self._tag_versions:
             if tag_version == VOID:
                 return f"it was invalidated {self._written(self._entry)}"

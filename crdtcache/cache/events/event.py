@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Literal, TypeAlias
 
+from crdtcache.cache.special_tag_versions import PLACEHOLDER
 from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.core.entry import LIVE, STATE, VALUE, Entry, Key, Packed, Version, version_of
 from crdtcache.core.events import Change, PeerDown, PeerGone, PeerUp
@@ -128,7 +129,14 @@ def _stored(entry: Entry | None) -> object:
 
 def kind_of(outcome: Outcome) -> str:
     """The kind of event that an outcome of the replica is; "" for those that only concern the driver."""
-    return outcome.kind if isinstance(outcome, Change) else _KIND_OF.get(outcome.__class__, "")
+    if not isinstance(outcome, Change):
+        return _KIND_OF.get(outcome.__class__, "")
+    return "" if _stored(_subject(outcome)) == PLACEHOLDER else outcome.kind
+
+
+def _subject(change: Change) -> Entry:
+    """The entry of the new value. After a delete, an expiry or an eviction it is that of the value that is gone."""
+    return change.entry if change.previous is None or change.kind in ("set", "overwritten") else change.previous
 
 
 def event_of(outcome: Change | PeerUp | PeerDown | PeerGone, decode: Callable[[Packed, Key | None], object]) -> Event:
@@ -138,10 +146,7 @@ def event_of(outcome: Change | PeerUp | PeerDown | PeerGone, decode: Callable[[P
         version = version_of(entry)
         if kind in ("set", "overwritten"):
             return Event(kind, key, _stored(entry), _stored(previous), remote=remote, version=version, decode=decode)
-        # For a delete, an expiry or an eviction, report the value that is gone. It is in the replaced entry, or in
-        # `entry` itself if that was only hidden and not replaced.
-        gone = previous if previous is not None else entry
-        return Event(kind, key, MISSING, _stored(gone), remote=remote, version=version, decode=decode)
+        return Event(kind, key, MISSING, _stored(_subject(outcome)), remote=remote, version=version, decode=decode)
     if isinstance(outcome, PeerUp):
         return Event("peer_up", peer=outcome.hello)
     if isinstance(outcome, PeerGone):

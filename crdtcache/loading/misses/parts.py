@@ -5,22 +5,33 @@ result in all regions, and the writer needs to know nothing of it. The result al
 
 Decision: the expiry of a part ends the result too. Once its entry is gone, nothing tells whether a plain `delete` or
 `set` has come since. The tag of its call shows only invalidations, which is enough to keep the result as a fallback.
+
+A result with too many parts is not stored, because each hit would check them all. If its function is recursive, the
+outermost call remembers it instead. Otherwise the number of runs could grow exponentially.
 """
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Sequence
+from collections.abc import Hashable, Mapping, Sequence
+from contextlib import suppress
 from math import inf
+from typing import Final
 
+from crdtcache.cache.special_tag_versions import PLACEHOLDER, TOO_MANY
+from crdtcache.cache.state.write_gate import WriteKind
 from crdtcache.cache.tags import VOID
 from crdtcache.config.times_and_sizes import MISSING
-from crdtcache.core.map.internal_keys import TAG, is_tag
-from crdtcache.loading.keys.releases import CALL, OWN, call_tag
+from crdtcache.core.entry import Value, version_of
+from crdtcache.core.map.internal_keys import is_tag
+from crdtcache.errors import EncodeError, ValueTooLarge
+from crdtcache.loading.keys.releases import OWN, call_tag
 from crdtcache.loading.misses.shared_tag_versions import SharedTagVersions
 from crdtcache.loading.misses.source import Source
-from crdtcache.loading.results import Load
-from crdtcache.loading.runs import MOST_RESULTS, Run, innermost_load, is_of_a_region
+from crdtcache.loading.results import Load, encoded_result, suppress_not_saved
+from crdtcache.loading.runs import MOST_RESULTS, Run, innermost_load, running
 from crdtcache.values.tag_envelope import TagVersions
+
+_UNKNOWN_LASTING_MS: Final = 3_600_000  # of a placeholder, if the `ttl` of its function depends on the result
 
 
 def depend_on_loads(source: Source, loads: Sequence[Load], lists: SharedTagVersions) -> None:
@@ -28,12 +39,13 @@ def depend_on_loads(source: Source, loads: Sequence[Load], lists: SharedTagVersi
     run = innermost_load(source.cache)
     if run is None:
         return
-    run.is_recursive |= run.name == source.rule.name
     inherited = lists.expanded(tuple(each for load in loads for each in load.tag_versions))
     run.learn(inherited)
     for load in loads:
         if load.version is not None:
             depend_on_entry(run, source, load.key, load.version)
+        elif TOO_MANY in load.tag_versions:
+            _remember(source, load)
         elif run.results is None:  # a page is never stored without its parts
             _depend_on_unstored(run, source, load)
         _add_lacking_tags(run, source, load)
@@ -52,13 +64,22 @@ def depend_on_entry(run: Run, source: Source, key: Hashable, version: tuple[int,
 
 
 def _depend_on_unstored(run: Run, source: Source, load: Load) -> None:
-    """A part that is not stored, as one that is too large, can still be invalidated by the tag of its call."""
+    """A part that is not stored, as one that is too large, needs an entry that a `delete` or `set` of its key ends."""
     cache = source.cache
-    is_outdated = cache.invalidations.may_have_changed(cache.converter.as_key(load.key), run.began)
-    if load.is_private or is_outdated or cache.reader.peek(load.key) is not MISSING:
-        run.learn((VOID,))
-    elif source.own_tags is not None:
-        run.add_tags(cache.converter.tag_keys([call_tag(load.key)]))
+    key = cache.converter.as_key(load.key)
+    as_of = cache.began(key)
+    hidden = cache.reader.visible(key)
+    is_outdated = load.is_private or cache.invalidations.may_have_changed(key, run.began)
+    is_unsure = is_outdated or cache.presence_of(key).is_unanswered or cache.reader.peek(key) is not MISSING
+    version = None
+    if hidden is not None and not is_unsure:
+        version = version_of(hidden)
+    elif not is_unsure:
+        lasting_ms = source.lasting_ms()
+        ttl = None if lasting_ms is None else (lasting_ms or _UNKNOWN_LASTING_MS) / 1_000
+        with suppress_not_saved(cache, source.rule.name):
+            _, version = cache.store_loaded(key, PLACEHOLDER, ttl, as_of, kind=WriteKind.RESULT)
+    run.learn((VOID if version is None else (key, *version),))
 
 
 def _add_lacking_tags(run: Run, source: Source, load: Load) -> None:
@@ -69,17 +90,28 @@ def _add_lacking_tags(run: Run, source: Source, load: Load) -> None:
 
 
 def within_limit(run: Run) -> TagVersions:
-    """What `run` has learned. With too many parts, the result is not stored, because each hit would check them all.
+    """What `run` has learned; or tag versions that keep its result from being stored, if it has too many parts."""
+    learned = run.learned or {}
+    if len(learned) > MOST_RESULTS and sum(not is_tag(key) for key, _, _ in learned) > MOST_RESULTS:
+        text = f"a result of {run.name} has over {MOST_RESULTS:,} cached parts, so it is not stored"
+        run.cache.note_once(f"parts {run.name}", text)
+    elif TOO_MANY not in learned:
+        return tuple(learned)
+    return VOID, TOO_MANY
 
-    That of a recursive function is stored without its parts, or the number of its runs could grow exponentially.
-    """
-    learned = tuple(run.learned or ())
-    if len(learned) <= MOST_RESULTS or sum(not is_tag(key) for key, _, _ in learned) <= MOST_RESULTS:
-        return learned
-    cache = run.cache
-    outcome = "only its tags and cache_clear reach it" if run.is_recursive else "it is not stored"
-    cache.note_once(f"parts {run.name}", f"a result of {run.name} has over {MOST_RESULTS:,} cached parts, so {outcome}")
-    if not run.is_recursive:
-        return (VOID,)
-    tags = [each for each in learned if is_tag(each[0]) and not str(each[0]).startswith(TAG + CALL)]
-    return (*tags, *(each for each in learned if is_of_a_region(cache, each[0])))
+
+def _outermost(source: Source) -> Run | None:
+    return next((run for run in running() if run.name == source.rule.name and run.cache is source.cache), None)
+
+
+def _remember(source: Source, load: Load) -> None:
+    if load.value is not MISSING and (run := _outermost(source)) is not None:
+        run.unstored = run.unstored or {}
+        with suppress(EncodeError, ValueTooLarge):
+            run.unstored[load.key] = encoded_result(source.cache, load.key, load.value, None)
+
+
+def remembered(source: Source) -> Mapping[Hashable, Value]:
+    """The results with too many parts that a running recursion of the function has already got, by their keys."""
+    run = _outermost(source)
+    return (run and run.unstored) or {}

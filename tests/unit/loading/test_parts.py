@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
+from itertools import islice
 
 import pytest
 
@@ -86,7 +87,7 @@ def test_async_functions_batches_and_get_or_set(cache):
     assert asyncio.run(total()) == 113
 
 
-@pytest.mark.parametrize("ending", ["invalidate", "cache_clear"])
+@pytest.mark.parametrize("ending", ENDINGS)
 @pytest.mark.parametrize("is_imported", [False, True])
 def test_a_part_that_no_run_has_stored_counts_too(cache, ending, is_imported):
     roles = {42: "admin"}
@@ -98,6 +99,36 @@ def test_a_part_that_no_run_has_stored_counts_too(cache, ending, is_imported):
     roles[42] = "guest"
     ENDINGS[ending](cache, role)
     assert menu() == ["guest"]
+
+
+@pytest.mark.parametrize("regional", [False, True])
+@pytest.mark.parametrize("ending", ["delete", "set", "namespace"])
+def test_two_results_share_a_part_that_is_too_large_and_end_with_its_key(cache, ending, regional):
+    rows = {"report": "x" * 3_000_000}
+    runs = []
+    report = cache.cached(key="report:all", regional=regional)(lambda: runs.append(1) or rows["report"])
+    size = cache.cached(key="size", regional=regional)(lambda: len(report()))
+    start = cache.cached(key="start", regional=regional)(lambda: report()[0])
+    assert [size(), start(), size(), start(), len(runs)] == [3_000_000, "x", 3_000_000, "x", 2]
+    assert "report:all" not in cache
+    rows["report"] = "y"
+    if ending == "namespace":
+        cache.namespace("report").clear()
+    else:
+        cache.delete("report:all") if ending == "delete" else cache.set("report:all", "y")
+    assert [size(), start()] == [1, "y"]
+
+
+def test_the_key_of_a_part_that_was_not_stored_is_free_and_causes_no_event(cache):
+    user = cache.cached(key="user:{n}", cache_if=bool)(lambda n: None)
+    names = cache.cached(key="names")(lambda: [user(1), user(2), user(3)])
+    with cache.watch("set", "deleted", prefix="user:") as events:
+        names()
+        assert [key for key in cache if key.startswith("user:")] == []
+        cache.delete("user:1")
+        assert cache.add("user:2", "Ada")
+        assert [(event.kind, event.key, event.value) for event in islice(events, 1)] == [("set", "user:2", "Ada")]
+    assert cache.incr("user:3") == 1
 
 
 @pytest.mark.parametrize("ending", ["invalidate", "cache_clear", "delete"])
@@ -162,7 +193,7 @@ def test_a_result_whose_part_has_only_expired_is_still_a_fallback(cache, clock, 
         assert price() == 1.1
 
 
-def test_beyond_the_limit_of_parts_only_a_recursive_function_is_stored(cache, monkeypatch):
+def test_beyond_the_limit_of_parts_a_result_is_not_stored(cache, monkeypatch):
     monkeypatch.setattr("crdtcache.loading.misses.parts.MOST_RESULTS", 10)
 
     @cache.cached(key="square:{n}")
@@ -172,4 +203,28 @@ def test_beyond_the_limit_of_parts_only_a_recursive_function_is_stored(cache, mo
     total = cache.cached(key="total:{n}")(lambda n: sum(map(square, range(n))))
     fibonacci = cache.cached(key="fibonacci:{n}")(lambda n: n if n < 2 else fibonacci(n - 1) + fibonacci(n - 2))
     assert (total(10), total(11), fibonacci(30)) == (285, 385, 832_040)
-    assert ["total:10" in cache, "total:11" in cache, "fibonacci:30" in cache] == [True, False, True]
+    assert ["total:10" in cache, "total:11" in cache, "fibonacci:30" in cache] == [True, False, False]
+
+
+@pytest.mark.parametrize("is_mutual", [False, True])
+def test_a_recursion_beyond_the_limit_runs_once_for_each_key_and_outlives_no_part(cache, monkeypatch, is_mutual):
+    monkeypatch.setattr("crdtcache.loading.misses.parts.MOST_RESULTS", 10)
+    rows = {"first": 1}
+    runs = Counter()
+
+    @cache.cached(key="paths:{n}")
+    def paths(n):
+        runs[n] += 1
+        assert runs[n] == 1
+        inner = detour if is_mutual else paths
+        return [n * rows["first"]] if n < 2 else [inner(n - 1).pop() + inner(n - 2).pop()]
+
+    @cache.cached(key="detour:{n}")
+    def detour(n):
+        return paths(n)
+
+    assert paths(30) == [832_040]
+    rows["first"] = 2
+    runs.clear()
+    cache.delete("paths:1")
+    assert paths(30) == [1_664_080]
