@@ -65,17 +65,15 @@ def _run(client: Client, source: bytes, digest: bytes, lists: list[list[bytes]],
         code, read_only = source[shebang.end() :], read_only or b"no-writes" in (shebang[1] or b"").split(b",")
     version, database, atomic = client.version, client.database, client.atomic
     client.atomic = True
-    has_failed = False
     try:
         reply = client.server.lua.run([code, digest, version, *lists], partial(_call, client, version, read_only))
     except CommandError as refused:  # its writes until then stay, and need their elections
         reply = error(str(refused))
-        has_failed = True
+    else:
+        client.server.scripts.add(digest, source)
     finally:
         client.atomic = atomic
         client.select(database)  # undo any SELECT of the script
-    if not (has_failed or reply.startswith(b"-ERR Error compiling script")):
-        client.server.scripts.add(digest, source)
     return client.confirmed(reply)
 
 
@@ -113,6 +111,12 @@ def script_load(client: Client, args: list[bytes]) -> bytes:
 def script_exists(client: Client, args: list[bytes]) -> bytes:
     """Returns for each digest whether this node has its script."""
     return array([ZERO if client.server.scripts.get(digest.lower()) is None else ONE for digest in args[2:]])
+
+
+@command("script|kill", 2, since="2.6.0")
+def script_kill(_client: Client, _args: list[bytes]) -> bytes:
+    """Finds no script to end: each has a time limit, and other commands wait for it."""
+    return error("NOTBUSY No scripts in execution right now.")
 
 
 @command("script|flush", -2, since="2.6.0")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import itertools
 import os
 import signal
@@ -40,6 +41,21 @@ def child_of(node):
 
 
 class TestUse:
+    def test_a_script_is_kept_whenever_it_compiles_whatever_it_returns(self, client):
+        scripts = ["return redis.error_reply('ERR Error compiling script')", "return ("]
+        assert all("Error compiling script" in str(client.ask("EVAL", script, 0)) for script in scripts)
+        assert client.ask("SCRIPT", "EXISTS", *(hashlib.sha1(each.encode()).hexdigest() for each in scripts)) == [1, 0]
+
+    def test_a_script_sees_the_version_that_the_port_names(self, client):
+        text, number = client.ask("EVAL", "return {redis.REDIS_VERSION, redis.REDIS_VERSION_NUM}", 0)
+        assert b"redis_version:%b\r\n" % text in client.ask("INFO", "server")
+        assert number.to_bytes(3) == bytes(map(int, text.split(b".")))
+
+    def test_a_script_cannot_keep_its_writes_to_itself_and_none_is_left_to_kill(self, client):
+        assert client.ask("EVAL", "redis.set_repl(redis.REPL_ALL) return 1", 0) == 1
+        assert "only REPL_ALL" in str(client.ask("EVAL", "redis.set_repl(redis.REPL_NONE)", 0))
+        assert str(client.ask("SCRIPT", "KILL")).startswith("NOTBUSY")
+
     @pytest.mark.parametrize("protocol", [2, 3])
     def test_big_numbers_and_verbatim_strings_are_returned(self, shared, protocol):
         script = "return {{big_number='123'}, {verbatim_string={format='txt', string='a b'}}}"

@@ -4,6 +4,7 @@
     from the node    [source, digest, version, keys, args]   a script; without `keys` it is only compiled
     to the node      [version, name, argument, ...]          a command of the script; the node sends the reply
     to the node      bytes                                   the reply for the client
+    to the node      text                                    instead of that: why the script does not compile
 
 Replies are RESP, and `version` is the version of that protocol. Each message to the node but the first is sent as
 `[seconds, message]`, with the CPU time of this process since the last one.
@@ -62,6 +63,8 @@ class _LuaSandbox:
                 reply = self._run(source, digest, version, *map(self._lua.table_from, lists)) or _NO_MEMORY
             except MemoryError:
                 reply = _NO_MEMORY
+            if isinstance(reply, tuple):
+                reply = reply[1].decode("utf-8", "replace")
             if reply is _NO_MEMORY or self._lua.get_memory_used() > MEMORY_BYTES // 8:
                 # Free the garbage for the next script. At its memory limit, Lua 5.1 fails without collecting first.
                 self._lua.gccollect()

@@ -145,6 +145,8 @@ class LuaRunner:
             self._last_times = None
             if self._passed_s > _LONG_S:
                 self._until_s = time.monotonic() + min(self._passed_s, TIME_S)
+        if isinstance(message, str):
+            raise CommandError(f"ERR Error compiling script (new function): {message}")
         return bytes(message)
 
     def _exchange(self, message: object) -> Any:

@@ -75,6 +75,8 @@ return function(host, resp, make_cjson)
     end
 
     local redis = { LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3 }
+    redis.REDIS_VERSION, redis.REDIS_VERSION_NUM = "7.4.0", 0x070400
+    redis.REPL_NONE, redis.REPL_AOF, redis.REPL_SLAVE, redis.REPL_REPLICA, redis.REPL_ALL = 0, 1, 2, 2, 3
     GLOBALS.redis, GLOBALS.cjson = redis, make_cjson(from_python(host.decode))
 
     function redis.pcall(...)
@@ -119,16 +121,20 @@ return function(host, resp, make_cjson)
     function redis.replicate_commands() return true end -- scripts for Redis 3 and 4 begin with it
     function redis.log() end
 
+    function redis.set_repl(targets)
+        if targets ~= redis.REPL_ALL then error({ err = "ERR each write is replicated, so only REPL_ALL is supported" }) end
+    end
+
     local function compile(source)
         if string.byte(source) == 27 then return nil, "user_script:1: bytecode is not accepted" end
         return loadstring(source, CHUNK)
     end
 
-    -- Returns the reply for the client, or nil if the memory was full.
+    -- Returns the reply for the client, or nil if the memory was full, or nil and why the script does not compile.
     return function(source, digest, version, keys, args)
         local script, fault = compiled[digest], nil
         if not script then script, fault = compile(source) end
-        if not script then return resp.write({ err = "ERR Error compiling script (new function): " .. fault }, version) end
+        if not script then return nil, fault end
         compiled[digest] = script
         if not keys then return resp.write(digest, version) end
 
