@@ -114,7 +114,7 @@ def _after_statement(connection: Any, cursor: Any, sql: str, values: object, con
         rereads_now = rows.can_reread() and _is_query(context)
         result = _fetch_all(cursor, context) if rereads_now else None
         if acts_as_lock:
-            rows.progress.note_lock(RowLock(sql, values, result, connection.dialect, effect, context))
+            rows.progress.note_lock(RowLock(sql, values, result, connection, effect))
         if rereads_now:
             rows.reread_due()
 

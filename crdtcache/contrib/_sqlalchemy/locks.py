@@ -5,27 +5,32 @@ Only the objects of those rows may get a newer `version_id_col` or collection.
 
 from __future__ import annotations
 
+import weakref
 from collections.abc import Collection
 from functools import cached_property
-from typing import Any
+from typing import Any, Final
 from uuid import UUID
 
 from crdtcache.contrib._sqlalchemy.locked_tables import LockedTables, ResultRows, TableUse
 from crdtcache.contrib._sqlalchemy.statements import SqlEffect
+
+_VIEWS = "SELECT LOWER(table_name) FROM information_schema.views WHERE table_schema <> 'sys'"
+#: For each engine, the names of all views, and the names of tables that had been seen when those were read.
+_views: Final[weakref.WeakKeyDictionary[Any, tuple[set[str], set[str]]]] = weakref.WeakKeyDictionary()
 
 
 class RowLock:
     """A statement that has locked rows, with the `parameters` that its driver has got, and its `result` if known."""
 
     def __init__(
-        self, sql: str, parameters: Any, result: ResultRows | None, dialect: Any, effect: SqlEffect, context: Any
+        self, sql: str, parameters: Any, result: ResultRows | None, connection: Any, effect: SqlEffect
     ) -> None:
-        self.dialect = dialect
+        self.dialect = connection.dialect
+        self._connection = connection
         #: Whether it is a write, which the caller may use as a lock.
         self.is_update = effect is not SqlEffect.LOCK
         self._statement = sql, parameters, result
         self._is_procedure = effect is SqlEffect.CALL
-        self._is_text = context is None or context.is_text  # the program's own SQL may name a view
         self._keys: dict[int, _KeyValues] = {}  # for each list of values in `_tables`, by its id
 
     @cached_property
@@ -52,12 +57,19 @@ class RowLock:
         """Whether the statement may have locked the row of an object, also through a procedure or a view."""
         if self._is_procedure or self.may_cover(state):
             return True
-        known = {
-            table.name.lower() for table in (*state.mapper.tables, *state.mapper.registry.metadata.tables.values())
-        }
-        if self._tables.sources is None:
-            return known.isdisjoint(self._tables.names)
-        return self._is_text and any(source.table not in known for source in self._tables.sources)
+        own = {table.name.lower() for table in state.mapper.tables}
+        if self._tables.sources is not None:
+            return self._has_view(own | {source.table for source in self._tables.sources})
+        known = own | {table.name.lower() for table in state.mapper.registry.metadata.tables.values()}
+        return known.isdisjoint(self._tables.names) or self._has_view(own | (known & self._tables.names))
+
+    def _has_view(self, tables: set[str]) -> bool:
+        """Only the database knows, because SQLAlchemy has a `Table` for a view too. It is asked for each new name."""
+        views, seen = _views.get(self._connection.engine, (set(), set()))
+        if not tables <= seen:
+            views = set(self._connection.exec_driver_sql(_VIEWS).scalars())
+            _views[self._connection.engine] = views, seen | tables
+        return not views.isdisjoint(tables)
 
     def _has_other_keys(self, source: TableUse, state: Any) -> bool:
         for key, value in zip(state.mapper.primary_key, state.identity, strict=True):

@@ -82,7 +82,7 @@ class Watcher:
             self.transaction.note(sql)
         if self.rows is None:
             if effect is not _READ and self.progress.note(effect):
-                self.progress.note_lock(RowLock(sql, values, None, connection.dialect, effect, context))
+                self.progress.note_lock(RowLock(sql, values, None, connection, effect))
         elif self.rows.is_rereading:
             return
         else:

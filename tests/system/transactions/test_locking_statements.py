@@ -28,6 +28,12 @@ class Nickname(Base):
     credits = sa.Column(sa.Integer)
 
 
+class RichBuyer(orm.declarative_base()):
+    __tablename__ = "rich"
+    id = sa.Column(sa.Integer, primary_key=True)
+    credits = sa.Column(sa.Integer)
+
+
 SET_UP = {
     "mysql": [
         "create view rich as select * from buyer",
@@ -59,6 +65,8 @@ LOCKS = [
     "select * from buyer a, buyer b where a.id = 1 and b.id = 2 for update",
     "select id from buyer where id = 1 and exists (select 1 from buyer where id = 2 for update)",
     "select credits from rich where credits > 0 for update",
+    sa.select(RichBuyer).filter_by(id=2).with_for_update(),
+    sa.select(sa.table("rich", sa.column("credits"))).with_for_update(),
     "call reserve(2)",
     "select reserved(2)",
     ("select id from buyer where id = 1 for update", "call reserve(2)"),
@@ -107,7 +115,7 @@ def left_after_a_charge(engine, model, key, lock, caller):
         *earlier, last = lock if isinstance(lock, tuple) else [lock]
         for statement in earlier:
             session.execute(sa.text(statement))
-        run(engine, f"update {table} set credits = 110" + (" where id = 2" if model is Buyer else ""))
+        run(engine, f"update {table} set credits = 110" + (" where id = 2" if key == 2 else ""))
         session.execute(sa.text(last) if isinstance(last, str) else last)
         own.credits -= 1
         session.commit()
@@ -118,6 +126,10 @@ def left_after_a_charge(engine, model, key, lock, caller):
 def test_the_write_after_a_lock_is_kept(engine, caller):
     locks = LOCKS + ONLY_ON_MARIADB * (engine.name == "mysql")
     assert [lock for lock in locks if left_after_a_charge(engine, Buyer, 2, lock, caller) != 109] == []
+
+
+def test_so_is_that_to_an_object_of_a_view_after_a_lock_of_its_table(engine):
+    assert left_after_a_charge(engine, RichBuyer, 2, "select id from buyer where id = 2 for update", "job") == 109
 
 
 @pytest.mark.parametrize(("key", "spelling"), [("Zoë", "zoe"), ("Ada", "ADA"), ("Ada", "Adä")])
