@@ -18,10 +18,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
+from itertools import filterfalse
 from typing import Final, NamedTuple
 
 from crdtcache.cache import tags as tagging
 from crdtcache.cache.arguments import ArgumentConverter
+from crdtcache.cache.late_invalidations import LateInvalidations
 from crdtcache.cache.state.node_state import NodeState
 from crdtcache.cache.state.write_gate import WriteKind
 from crdtcache.cache.writing import Writer
@@ -50,6 +52,8 @@ class Missed(NamedTuple):
     wall_ms: int
     #: The greatest stamp that this process had issued or accepted.
     last_stamp: int
+    #: `LateInvalidations.heard`.
+    heard: int
 
     def precedes(self, as_of: int) -> bool:
         """Whether a change with this `as_of` was made after the miss."""
@@ -79,6 +83,7 @@ class FillOrder:
         self._state = state
         self._converter = converter
         self._writer = writer
+        self._late = LateInvalidations(state)
         #: The fills that were dropped.
         self.overtaken = 0
 
@@ -91,7 +96,9 @@ class FillOrder:
         for start in range(0, len(fills), step):
             part = fills[start : start + step]
             keys = [key for fill in part for key in (fill.key, *fill.guards)]
-            is_backdated = self._converter.longest_lag_ms and len(keys) > len(part)  # a new tag needs exact times
+            has_guards = len(keys) > len(part)
+            keys += [tagging.ANY] if has_guards else []
+            is_backdated = self._converter.longest_lag_ms and has_guards  # a new tag needs exact times
             since = 0 if is_backdated else min(fill.missed.began for fill in part)
             nothing: list[Version | Missing | None] = [None] * len(part)
             outcomes = state.change_now(partial(self._put_all, part), nothing, keys, full_wait=False, since=since)
@@ -132,7 +139,7 @@ class FillOrder:
     def _is_overtaken(self, fill: Fill, entry: Entry | None, reading: Reading) -> bool:
         missed = fill.missed
         for key in fill.guards:
-            if _has_ended(key, self._last_change(key, reading), missed):
+            if self._has_ended(key, self._last_change(key, reading), missed):
                 return True
         if self.is_counter(fill.key):
             return fill.yields
@@ -146,7 +153,21 @@ class FillOrder:
             return False
         # Somebody has loaded or filled the key since. A load does not say whether it follows a removal.
         kind = entry[AS_OF] % STEP
-        return kind == FILL_AT_REMOVAL or (kind != FILL and missed.precedes(entry[AS_OF]))
+        return kind == FILL_AT_REMOVAL or (kind != FILL and self._may_follow(entry, missed))
+
+    def _may_follow(self, entry: Entry, missed: Missed) -> bool:
+        """Whether the change that `entry` stands for may have been made after the miss, also with a slow clock."""
+        slow_clock_ms = missed.wall_ms - self._state.backend.tuning.max_drift_ms // 2
+        return changed_at(entry) > missed.began and stamp_ms(changed_at(entry)) >= slow_clock_ms
+
+    def _has_ended(self, key: Key, entry: Entry | None, missed: Missed) -> bool:
+        """Whether the tag or guard `key` was invalidated since the miss. A creation has the time of the last change."""
+        if entry is None or not entry[STAMP]:
+            return False
+        if is_tag(key):
+            return missed.precedes(changed_at(entry)) or self._late.may_follow(key, missed.wall_ms, missed.heard)
+        is_renewed_by_set = entry[STATE] != DEAD and entry[AS_OF] == entry[STAMP]
+        return not is_renewed_by_set and self._may_follow(entry, missed)
 
     def is_storable(self, fill: Fill) -> bool:
         """Whether `fill`, which has waited, is neither expired nor too old to be compared with the deletes since."""
@@ -162,7 +183,7 @@ class FillOrder:
     def _is_ordered(self, fill: Fill, entry: Entry | None) -> bool:
         """Whether `fill` can be stored as a load. Otherwise it needs the plain write of `Writer`."""
         state = self._state
-        if self.is_counter(fill.key) or key_region(fill.key) is not None:
+        if self.is_counter(fill.key) or (fill.deletes and key_region(fill.key) is not None):
             return False
         if fill.guards and (not state.trusts_misses() or any(map(state.remote.is_unanswered, fill.guards))):
             return False
@@ -173,6 +194,10 @@ class FillOrder:
     def _put(self, fill: Fill, entry: Entry | None, reading: Reading) -> Version | None:
         backend = self._state.backend
         stored = fill.stored
+        for guard in filterfalse(is_tag, fill.guards):  # a fill ends the values of other regions, as any `set` does
+            as_of = max(fill.missed.began, backend.latest(guard) | _LAST)
+            if backend.entry(guard, reading) and not tagging.invalidate_as_of(backend, guard, as_of, reading):
+                return None
         if fill.guards:
             lag_ms = self._converter.longest_lag_ms + max(0, reading.wall_ms - fill.missed.wall_ms)
             lasting_ms = fill.expires_at - reading.wall_ms if fill.expires_at else None
@@ -197,14 +222,6 @@ def _removed_at(entry: Entry | None) -> int:
         return changed_at(entry)
     clear = entry[VALUE]
     return clear[0] if isinstance(clear, tuple) else 0
-
-
-def _has_ended(key: Key, entry: Entry | None, missed: Missed) -> bool:
-    """Whether the tag or guard `key` was invalidated since the miss. Its creation has the time of the change before."""
-    if entry is None or not entry[STAMP] or not missed.precedes(changed_at(entry)):
-        return False
-    is_renewed_guard = not is_tag(key) and entry[STATE] != DEAD and entry[AS_OF] == entry[STAMP]
-    return not is_renewed_guard
 
 
 def _as_of(missed: Missed, entry: Entry | None) -> int:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import weakref
 from collections.abc import MutableMapping
+from math import ceil
 from typing import Any, Final, Protocol
 
 from crdtcache.process.wait import now
@@ -14,11 +15,8 @@ _KEY: Final = "crdtcache.start"
 class Stamps(Protocol):
     """The clock of a node."""
 
-    def last_stamp(self) -> int:
-        """The greatest stamp that this process has issued or accepted."""
-
-    def stamp_before(self, seconds: float) -> int:
-        """A stamp that each change of the last `seconds` exceeds."""
+    def known_stamps(self) -> tuple[int, int]:
+        """The latest stamp, and the latest invalidation of a tag, that this process knows."""
 
 
 _of_pages: Final[set[weakref.ref[Stamps]]] = set()
@@ -36,14 +34,18 @@ class RequestStart:
 
     def __init__(self) -> None:
         self._began_s = now()
-        self._stamps: dict[weakref.ref[Stamps], int] = {}
+        self._stamps: dict[weakref.ref[Stamps], tuple[int, int]] = {}
         for each in _of_pages.copy():  # unlike `tuple`, it is safe from a garbage collection that drops a node
             if (stamps := each()) is not None:
-                self._stamps[each] = stamps.last_stamp()
+                self._stamps[each] = stamps.known_stamps()
 
-    def stamp_of(self, stamps: Stamps) -> int:
-        """That moment on the clock of one node. The changes that the node knew then do not exceed it."""
-        return max(self._stamps.get(weakref.ref(stamps), 0), stamps.stamp_before(now() - self._began_s))
+    def age_ms(self) -> int:
+        """The time since that moment, rounded up."""
+        return ceil(1_000 * (now() - self._began_s))
+
+    def stamps_of(self, stamps: Stamps) -> tuple[int, int]:
+        """What one node knew at that moment."""
+        return self._stamps.get(weakref.ref(stamps), (0, 0))
 
 
 def note_start(request: MutableMapping[str, Any]) -> None:

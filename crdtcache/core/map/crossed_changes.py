@@ -35,7 +35,7 @@ from crdtcache.core.entry import (
     is_session,
 )
 from crdtcache.core.map.clears import is_in_namespace
-from crdtcache.core.map.internal_keys import RESERVED, TAG, begins_with, cleared_namespace_of, counter_of, is_tag
+from crdtcache.core.map.internal_keys import RESERVED, begins_with, cleared_namespace_of, counter_of, is_tag
 from crdtcache.core.map.replication_log import Log
 
 _MOST_NOTED: Final = 4_096
@@ -100,8 +100,7 @@ def is_change(as_of: int, stamp: int) -> bool:
 
 def may_be_followed(key: Key, stored: Entry | None) -> bool:
     """Whether `stored` may be a result, or may precede one. The entries of locks and sessions, for example, are not."""
-    is_internal = counter_of(key) is not None or begins_with(key, RESERVED)
-    if is_internal or (is_tag(key) and key == TAG):
+    if counter_of(key) is not None or begins_with(key, RESERVED):
         return False
     if stored is None or is_tag(key):
         return True

@@ -3,9 +3,11 @@
 import time
 from contextlib import contextmanager
 
+import flask
 import pytest
 
 from crdtcache.contrib.middleware import CrdtCacheWSGI
+from crdtcache.contrib.responses import cached_view
 from crdtcache.testing import Simulation, sleep
 
 ROLES = pytest.mark.parametrize("one_copy_per_host", ["process", False])
@@ -18,6 +20,32 @@ class Shop:
         self.app = CrdtCacheWSGI(lambda environ, _: [environ["view"](self)], cache)
         cached = cache.cached(ttl="1h", key="price:{item}", ignore=["takes"], tags=["item:{item}"], stale_ttl="1h")
         self.price = cached(self.query)
+        self.prices = cache.cached_many(ttl="1h", key="prices:{}", tags=["item:{}"])(self.query_all)
+        self.outer = cache.cached(ttl="1h", key="outer:{item}", ignore=["takes"])(self.from_part)
+        self.site = flask.Flask("shop")
+        self.site.before_request(self.read_in_hook)
+        self.site.get("/<int:item>")(cached_view(cache, ttl="1h", tags=["item:{item}"])(lambda item: [flask.g.row]))
+        self.takes = 0
+
+    def query_all(self, items):
+        return {item: self.query(item, self.takes) for item in items}
+
+    def from_part(self, item, takes):
+        return self.price(item, takes)
+
+    def read_in_hook(self):
+        flask.g.row = self.rows[flask.request.view_args["item"]]
+        time.sleep(self.takes)
+
+    def batch(self, item, takes):
+        self.takes = takes
+        return self.prices([item])[item]
+
+    def page(self, item, takes):
+        self.takes = takes
+        response = self.site.test_client().get(f"/{item}")
+        self.rows["queries"] += "hit" not in response.headers["Cache-Status"]
+        return response.json[0]
 
     def query(self, item, takes):
         row = self.rows[item]
@@ -25,10 +53,12 @@ class Shop:
         time.sleep(takes)
         return row
 
-    def by_hand(self, item, takes):
-        if (row := self.cache.get(f"price:{item}")) is None:
+    def by_hand(self, item, takes, tags=(), regional=False):
+        prices = self.cache.namespace("local", regional=True) if regional else self.cache
+        key = str(item) if regional else f"price:{item}"
+        if (row := prices.get(key)) is None:
             row = self.query(item, takes)
-            self.cache.set(f"price:{item}", row)
+            prices.set(key, row, tags=tags)
         return row
 
     def serve(self, view, method="GET"):
@@ -39,6 +69,11 @@ class Shop:
 READS = {
     "function": lambda shop, item, takes: shop.price(item, takes),
     "fill": Shop.by_hand,
+    "tagged fill": lambda shop, item, takes: shop.by_hand(item, takes, [f"item:{item}"]),
+    "regional fill": lambda shop, item, takes: shop.by_hand(item, takes, regional=True),
+    "batch": Shop.batch,
+    "page": Shop.page,
+    "outer": lambda shop, item, takes: shop.outer(item, takes),
     "get_or_set": lambda shop, item, takes: shop.cache.get_or_set(f"price:{item}", lambda: shop.query(item, takes)),
 }
 ENDINGS = {
@@ -48,6 +83,11 @@ ENDINGS = {
     "kept tag": lambda shop, item: shop.cache.invalidate_tags(f"item:{item}", keep_stale=True),
     "namespace": lambda shop, _: shop.cache.namespace("price").clear(),
     "clear": lambda shop, _: shop.cache.clear(),
+    "cache_clear": lambda shop, _: (shop.price.cache_clear(), shop.prices.cache_clear()),
+    "invalidate many": lambda shop, item: shop.prices.invalidate([item]),
+    "regional delete": lambda shop, item: shop.cache.delete(f"local:{item}"),
+    "another tag": lambda shop, _: shop.cache.invalidate_tags("other"),
+    "delete and load": lambda shop, item: (ENDINGS["delete"](shop, item), READS["get_or_set"](shop, item, 0)),
 }
 CASES = [
     ("function", "invalidate", "invalidate"),
@@ -64,6 +104,18 @@ CASES = [
     ("fill", "delete", "namespace"),
     ("fill", "namespace", "delete"),
     ("fill", "namespace", "namespace"),
+    ("function", "cache_clear", "cache_clear"),
+    ("function", "invalidate", "cache_clear"),
+    ("function", "cache_clear", "invalidate"),
+    ("batch", "cache_clear", "cache_clear"),
+    ("batch", "invalidate many", "invalidate many"),
+    ("batch", "tag", "tag"),
+    ("outer", "delete", "delete"),
+    ("outer", "cache_clear", "cache_clear"),
+    ("tagged fill", "tag", "tag"),
+    ("tagged fill", "delete", "tag"),
+    ("regional fill", "regional delete", "regional delete"),
+    ("page", "tag", "tag"),
 ]
 
 
@@ -109,6 +161,51 @@ def test_the_second_invalidation_holds_and_costs_one_load(one_copy_per_host, tak
             if {*seen} != {2} or rows["queries"] != 1:
                 wrong.append((read, first, second, seen, rows["queries"]))
     assert not wrong
+
+
+@ROLES
+@pytest.mark.parametrize("behind_s", [0.03, 0.45])
+@pytest.mark.parametrize("is_crossed", [False, True])
+def test_an_invalidation_that_is_stamped_before_a_read_and_made_after_it_holds(one_copy_per_host, behind_s, is_crossed):
+    cases = [(read, "tag") for read in ("page", "tagged fill", "function", "batch", "outer")]
+    cases += [(read, "delete") for read in ("fill", "get_or_set")] + [("regional fill", "regional delete")]
+    cases += [("function", "cache_clear"), ("batch", "cache_clear"), ("fill", "delete and load")]
+    wrong = []
+    with two_shops(one_copy_per_host, behind_s) as (sim, rows):
+        quick, slow = sim.hosts
+        for item, (read, ending) in enumerate(cases):
+            rows[item] = 1
+            if is_crossed:
+                sim.request(Shop.serve, lambda shop: ENDINGS["another tag"](shop, 0), "POST", at=quick)
+                sleep(0.002)
+            sim.request(Shop.serve, lambda shop, item=item, read=read: READS[read](shop, item, 0.2), at=quick)
+            sleep(0.003)
+            rows[item] = 2
+            sim.request(Shop.serve, lambda shop, item=item, end=ending: ENDINGS[end](shop, item), "POST", at=slow)
+            sleep(1.5)
+            if sim.call(Shop.serve, lambda shop, item=item, read=read: READS[read](shop, item, 0), at=quick) != 2:
+                wrong.append((read, ending))
+    assert not wrong
+
+
+@ROLES
+@pytest.mark.parametrize("read", ["page", "tagged fill"])
+@pytest.mark.parametrize(("is_busy", "loads"), [(False, 1), (True, 2)])
+def test_an_invalidation_before_a_request_costs_one_more_load_only_if_another_meets_it(
+    one_copy_per_host, read, is_busy, loads
+):
+    with two_shops(one_copy_per_host, 0.03) as (sim, rows):
+        here, there = sim.hosts
+        rows[0] = 1
+        sim.call(Shop.serve, lambda shop: READS[read](shop, 0, 0), at=here)
+        sleep(2)
+        sim.call(Shop.serve, lambda shop: ENDINGS["tag"](shop, 0), "POST", at=there)
+        rows["queries"] = 0
+        for _ in range(6):
+            if is_busy:
+                sim.request(Shop.serve, lambda shop: ENDINGS["another tag"](shop, 0), "POST", at=there)
+            sim.call(Shop.serve, lambda shop: READS[read](shop, 0, 0.05), at=here, worker=0)
+        assert rows["queries"] == loads
 
 
 @ROLES

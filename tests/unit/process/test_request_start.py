@@ -11,11 +11,8 @@ class Clock:
     def __init__(self):
         self.cycle = self
 
-    def last_stamp(self):
-        return 7
-
-    def stamp_before(self, _seconds):
-        return 0
+    def known_stamps(self):
+        return 7, 5
 
 
 @pytest.mark.parametrize("allocations", range(8))
@@ -31,4 +28,4 @@ def test_a_node_may_be_collected_while_a_request_starts(allocations):
         start = RequestStart()
     finally:
         gc.set_threshold(*usual)
-    assert start.stamp_of(kept) == 7
+    assert start.stamps_of(kept) == (7, 5)
