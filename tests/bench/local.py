@@ -1,4 +1,4 @@
-"""Calls without a ttl beside many caches, with one thread and with four. `calls` has those with a ttl.
+"""Calls without a ttl beside many caches, with one thread and with four. `calls` has the production set-up.
 
 There are 100,000 keys of 13 characters, drawn with Zipf's law. The node has no peers. It stamps, counts and logs every
 write, and folds its digest within the time of a batch: all that a write costs before a socket is involved.

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import crdtcache
 from tests.bench.processes import TIMEOUT_S
-from tests.bench.service.deployment import in_production
+from tests.bench.service.deployment import following, in_production
 from tests.system.followers.support import replicas_in
 from tests.waiting import eventually
 
@@ -38,11 +38,17 @@ def _end_replicas(folder: Path) -> None:
     eventually(lambda: not replicas_in(folder), TIMEOUT_S)
 
 
-def start_workers(stack: ExitStack, folder: Path, hosts: int) -> list[ProcessPoolExecutor]:
+def start_workers(
+    stack: ExitStack, folder: Path, hosts: int, followers: int = 0, **first: str
+) -> list[ProcessPoolExecutor]:
+    """The workers of the hosts with replicas, and then of those that only follow. `first`: variables of the first."""
     stack.callback(_end_replicas, folder)
+    variables = in_production(folder, hosts)
+    variables += [following(folder, variables[0]) for _ in range(followers)]
+    variables[0].update(first)
     context = multiprocessing.get_context("spawn")
-    workers = [stack.enter_context(ProcessPoolExecutor(1, context)) for _ in range(hosts)]
-    joins = [worker.submit(_join, each) for worker, each in zip(workers, in_production(folder, hosts), strict=True)]
+    workers = [stack.enter_context(ProcessPoolExecutor(1, context)) for _ in variables]
+    joins = [worker.submit(_join, each) for worker, each in zip(workers, variables, strict=True)]
     if not all(join.result() for join in joins):
         raise SystemExit("the hosts have not become ready")
     for worker in workers:

@@ -9,7 +9,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import ExitStack
 from enum import Enum, auto
 from functools import partial
@@ -44,6 +44,14 @@ class Backend(Enum):
     PRODUCTION_REDIS = auto()  # with TLS, a replica and append-only files
 
 
+Route = Callable[[int], int]
+"""The port at which other machines reach the server that listens at some port."""
+
+
+def _directly(port: int) -> int:
+    return port
+
+
 class Run(NamedTuple):
     """What some seconds of full load have shown."""
 
@@ -69,7 +77,9 @@ class Deployment:
         fills: bool = True,
         follows: bool = False,
         variables: Mapping[str, str] | None = None,
+        route: Route = _directly,
     ) -> None:
+        self._route = route
         self.folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         self.servers: list[subprocess.Popen[bytes]] = []
         self.urls: list[str] = []
@@ -86,7 +96,7 @@ class Deployment:
         elif follows:
             environments = self._start_followed(stack, hosts)
         else:
-            environments = in_production(self.folder, hosts)
+            environments = in_production(self.folder, hosts, route)
         stack.callback(self._stop)
         for environment in environments:
             self._add_host(framework, workers, {**environment, **(variables or {})})
@@ -157,7 +167,7 @@ class Deployment:
     def _start_redis(self, stack: ExitStack, backend: Backend) -> dict[str, str]:
         """Start the servers, and return the variables of a host."""
         if backend is Backend.PLAIN_REDIS:
-            return {"SITE_REDIS": f"redis://127.0.0.1:{_port_of(self._add_redis(stack))}"}
+            return {"SITE_REDIS": f"redis://127.0.0.1:{self._route(_port_of(self._add_redis(stack)))}"}
         shown, key = certificate(self.folder)
         # These options replace the certificate of each server, so that the replica trusts its primary.
         options = ["--appendonly", "yes", "--tls-cert-file", shown, "--tls-key-file", key, "--tls-ca-cert-file", shown]
@@ -165,7 +175,7 @@ class Deployment:
         replica = self._add_redis(stack, *options, "--replicaof", "127.0.0.1", str(port), tls=True)
         eventually(lambda: replica.info("replication")["master_link_status"] == "up", TIMEOUT_S)
         # redis-py would otherwise read all certificates of the system for each connection.
-        return {"SITE_REDIS": f"rediss://localhost:{port}", "SSL_CERT_FILE": shown}
+        return {"SITE_REDIS": f"rediss://localhost:{self._route(port)}", "SSL_CERT_FILE": shown}
 
     def _add_redis(self, stack: ExitStack, *options: str, tls: bool = False) -> Any:
         client = stack.enter_context(redis_server("--bind", "127.0.0.1", *options, tls=tls))
@@ -174,16 +184,14 @@ class Deployment:
 
     def _start_followed(self, stack: ExitStack, hosts: int) -> list[dict[str, str]]:
         """Start the replicas, and return the variables of each web host."""
-        replicas = in_production(self.folder, _FOLLOWED)
+        replicas = in_production(self.folder, _FOLLOWED, self._route)
         for variables in replicas:
             command = [sys.executable, "-m", "crdtcache", "serve"]
             quiet = {"stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
             replica = stack.enter_context(subprocess.Popen(command, env={**os.environ, **variables}, **quiet))
             stack.callback(replica.terminate)
             self._followed.append(replica)
-        url = replicas[0]["CRDTCACHE_URL"].partition("&path=")[0]
-        following = {"CRDTCACHE_URL": url, "CRDTCACHE_FOLLOW": "true"}
-        return [{**following, "TMPDIR": tempfile.mkdtemp(dir=self.folder)} for _ in range(hosts)]
+        return [following(self.folder, replicas[0]) for _ in range(hosts)]
 
     def _add_host(self, framework: str, workers: int, variables: dict[str, str]) -> None:
         port = free_port()
@@ -221,12 +229,20 @@ def cpu_s_of(pids: Iterable[int]) -> float:
     return sum(time.clock_gettime(-8 * pid - 6) for pid in pids)  # the ids of clock_getcpuclockid(3)
 
 
-def in_production(folder: Path, count: int) -> list[dict[str, str]]:
+def in_production(folder: Path, count: int, route: Route = _directly) -> list[dict[str, str]]:
     """The variables of each host, as in docs/production.md. Processes with the same TMPDIR form a host."""
-    addresses = [f"127.0.0.1:{free_port()}" for _ in range(count)]
+    ports = [free_port() for _ in range(count)]
+    addresses = [f"127.0.0.1:{route(port)}" for port in ports]
     url = f"crdtcache://:{secrets.token_urlsafe(32)}@{','.join(addresses)}/bench?preset=production"
     hosts = []
-    for address in addresses:
+    for port, address in zip(ports, addresses, strict=True):
         home = tempfile.mkdtemp(dir=folder)
-        hosts.append({"TMPDIR": home, "CRDTCACHE_URL": f"{url}&path={home}/cache&listen={address}"})
+        own = f"path={home}/cache&listen=127.0.0.1:{port}&advertise={address}"
+        hosts.append({"TMPDIR": home, "CRDTCACHE_URL": f"{url}&{own}"})
     return hosts
+
+
+def following(folder: Path, replica: dict[str, str]) -> dict[str, str]:
+    """The variables of a new host that only follows the cluster of a host with the variables `replica`."""
+    url = replica["CRDTCACHE_URL"].partition("&path=")[0]
+    return {"TMPDIR": tempfile.mkdtemp(dir=folder), "CRDTCACHE_URL": url, "CRDTCACHE_FOLLOW": "true"}

@@ -1,4 +1,4 @@
-"""The states in which `ordinary` measures the hosts of a site, and the rows that lead there."""
+"""The states in which `pages` measures the hosts of a site, and the rows that lead there."""
 
 from __future__ import annotations
 
