@@ -97,9 +97,8 @@ def set_(client: Client, args: list[bytes]) -> bytes:
     expires = moment_of(time, unit, keyspace.now_ms, "set") if unit else None
     if b"nx" in flags and _waits_for_election(client, args):
         return b""
-    old = client.null
-    if b"get" in flags:
-        old = get(client, args)
+    old = get(client, args) if b"get" in flags else client.null
+    has_deadline = b"keepttl" in flags and keyspace.has_deadline(name)
     if b"nx" in flags or b"xx" in flags or b"keepttl" in flags:
         current = keyspace.expires(name)
         if b"nx" in flags if current is not None else b"xx" in flags:
@@ -112,6 +111,8 @@ def set_(client: Client, args: list[bytes]) -> bytes:
     if b"nx" in flags:
         return _put_missing(client, args, expires, written, None if b"get" in flags else old)
     (keyspace.replace if b"xx" in flags else keyspace.put)(name, args[2], expires)
+    if has_deadline and expires:
+        keyspace.set_deadline(name, expires)
     return written
 
 

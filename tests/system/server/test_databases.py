@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import time
+
 import pytest
 import redis
 
@@ -27,6 +29,16 @@ def test_python_opens_a_database_as_a_namespace(name):
         client.ask("INCR", name)
         client.ask("FLUSHDB")
         assert len(cache) == 0
+
+
+@pytest.mark.parametrize("condition", [(), ("XX",)])
+def test_keepttl_keeps_the_deadline_of_a_sliding_entry(condition):
+    with door() as (cache, port), Peer(port) as client:
+        carts = cache.namespace("cart", ttl="10h", sliding=True)
+        carts.set("ada", "tea", expires_at=time.time() + 3_600)
+        client.ask("SET", "cart:ada", "coffee", "KEEPTTL", *condition)
+        assert carts.get("ada") == "coffee"
+        assert carts.ttl("ada") <= 3_600
 
 
 def test_clients_of_different_databases_are_served_in_turn():
