@@ -117,6 +117,7 @@ COMMANDS = {
     "SET NX": lambda client, key: client.set(key, "mine", nx=True),
     "MSETNX": lambda client, key: client.msetnx({key: "mine"}),
     "MULTI": in_transaction,
+    "lock": lambda client, key: client.lock(key, timeout=600).acquire(blocking=False),
     "script": lambda client, key: client.eval("return redis.call('setnx', KEYS[1], 'mine')", 1, key),
 }
 

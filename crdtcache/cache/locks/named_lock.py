@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
+from functools import cached_property
 from typing import Any
 
-from crdtcache.cache.interfaces.cluster_view import Confirm
-from crdtcache.cache.locks.lock_entry import HOLDER_POLICY, Cache, Grant, LockEntry
-from crdtcache.cache.waiting_reads import WaitPolicy
-from crdtcache.cache.waiting_writes import BlockingCalls
+from crdtcache.cache.locks.lock_entry import Grant, LockEntry
 from crdtcache.config.times_and_sizes import Seconds
 from crdtcache.process.steps import Poll, StepsTo
 from crdtcache.process.wait import now
@@ -25,23 +23,18 @@ def lock_key(name: Any) -> Any:
 
 
 class NamedLock(LockEntry):
-    """The entry of the lock `name`. The other arguments are those of `LockEntry`."""
+    """The entry of a lock, which gets the lock's name in place of a key."""
 
-    def __init__(
-        self,
-        cache: Cache,
-        waiting: BlockingCalls,
-        name: Any,
-        wait_s: float | None,
-        wait_policy: WaitPolicy = HOLDER_POLICY,
-        confirm: Confirm = "region",
-    ) -> None:
-        self._former = LockEntry(cache, waiting, name, wait_s, wait_policy)
-        self._has_used_former = False
-        super().__init__(cache, waiting, lock_key(name), wait_s, wait_policy, confirm)
-        self.name = name
+    def _key_of(self, name: Any) -> Any:
+        return lock_key(name)
 
-    # Only for a rolling upgrade with 0.13.0, which locks the name itself: `_former`, and all methods below.
+    # Only for a rolling upgrade with 0.13.0, which locks the name itself: all that follows.
+
+    _has_used_former = False
+
+    @cached_property
+    def _former(self) -> LockEntry:
+        return LockEntry(self._cache, self._waiting, self.name, self._wait_s, self._wait_policy)
 
     def _needs_former(self) -> bool:
         return self._has_used_former or self._state.backend.may_run_0_13
