@@ -150,7 +150,11 @@ class SessionAdapter(Adapter):
         """Log the sessions out, and delete the `others` with the same wait. Returns how many of all existed."""
         for key in keys:
             note_absence(key)
-        delete = self._first_use.node().delete_many
+        node = self._first_use.node()
+
+        def delete(some: list[str]) -> int:
+            return int(node.delete(some[0])) if len(some) == 1 else node.delete_many(some)  # a batch costs more
+
         if not self._first_use.internals.may_run_0_13:
             return (yield from self._final().end(keys, delete, others))
         # Only for a rolling upgrade with 0.13.0, which saves without the tag. Such a save arrives before its process
