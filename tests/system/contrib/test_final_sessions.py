@@ -12,7 +12,7 @@ from flask_session import Session
 
 from crdtcache import ConfigError, Node, ValueTooLarge
 from crdtcache.contrib.sessions import Sessions
-from crdtcache.testing import LocalCluster
+from crdtcache.testing import LocalCluster, Simulation, sleep
 from tests.memory import MemoryCluster
 from tests.system.contrib.support import DJANGO, script
 from tests.system.contrib.test_django_sessions import WORKER
@@ -172,6 +172,50 @@ def test_a_session_without_a_tag_stays_logged_out_after_a_long_partition():
         cluster.heal()
         assert cluster.converged()
         assert [site.user(cookie) for cookie in (ended, kept) for site in (here, there)] == [None, None, "Ada", "Ada"]
+
+
+@pytest.mark.parametrize("sharing", [False, "process"])
+@pytest.mark.parametrize("call", ["add", "set"])  # Django logs in by `add`, and Flask by `set`
+def test_a_log_in_is_stored_in_a_full_cache_beside_a_slow_host(call, sharing):
+    def crawl(site):
+        for batch in range(40):
+            site.cache.set_many({f"page:{batch}:{page}": "p" for page in range(20)})
+            sleep(0.1)
+
+    def log_in(site, user):
+        return getattr(site.cache, call)(f"session:{user}", {"user": user})
+
+    def users(site):
+        return [site.cache.get(f"session:{user}") for user in range(3)]
+
+    def site_of(node):
+        site = Site(node, CACHE_OPTIONS={"node": node})
+        site.crawler = Site(node)
+        return site
+
+    with Simulation(site_of, 2, maxsize=40, one_copy_per_host=sharing) as sim:
+        here, slow = sim.hosts
+        sim.fault("delay", slow, 20, by=0.4)
+        sim.request(lambda site: crawl(site.crawler), at=here)
+        sleep(0.5)
+        assert all(sim.call(log_in, user, at=here) for user in range(3))
+        sim.settle()
+        assert [sim.call(users, at=host) for host in sim.hosts] == [[{"user": user} for user in range(3)]] * 2
+
+
+def test_the_debug_page_of_django_shows_no_url_of_the_cache():
+    script(
+        DJANGO
+        + """
+    from django.test import RequestFactory
+    from django.views.debug import ExceptionReporter
+
+    settings.SECRET_KEY = "tests only"
+    request = RequestFactory().get("/", CRDTCACHE_URL="crdtcache://:hidden@eu/shop")
+    report = ExceptionReporter(request, ValueError, ValueError(), None).get_traceback_text()
+    assert "LOCATION" in report and "CRDTCACHE_URL" in report and "crdtcache://" not in report, report
+    """
+    )
 
 
 def test_each_removal_of_a_session_of_django_is_final():
