@@ -30,7 +30,8 @@ from crdtcache.cache.local_add import Proposal, expire_version, propose_value
 from crdtcache.core import shares
 from crdtcache.core.clock import LONG_AGO_MS, PIN, STEP, Reading
 from crdtcache.core.entry import AS_OF, COUNT, EXPIRES, ORIGIN, STATE, VALUE, Entry, Key, Value, Version
-from crdtcache.core.members.member_list import MemberState
+from crdtcache.core.members.member_list import Member, MemberState
+from crdtcache.core.members.redial import machine_of
 from crdtcache.core.replica import Replica
 from crdtcache.core.table.budget import weight
 from crdtcache.core.wire import replica_calls
@@ -48,6 +49,7 @@ def reaches_all_regions(replica: Replica, reading: Reading) -> bool:
     """Whether members of each region are up, and more than half of all. At most one side of a split has both.
 
     A seed that never answered counts as a member that is down, or a restart in a partition would make a majority.
+    A member that has ended (M4) stands only for its host, so it does not count beside its successor.
     """
     up = replica.members.up()
     origins = {member.record.origin for member in up}
@@ -59,7 +61,15 @@ def reaches_all_regions(replica: Replica, reading: Reading) -> bool:
     known = {member.record.advertise for member in replica.members.known.values()}
     seeds = [(address, each) for address, each in book.addresses.items() if each.seed and address not in book.gone]
     unmet = [address for address, each in seeds if not (each.own or each.origin or address in known)]
-    return 1 + len(up) > len(down) + len(unmet)
+    cut_off = [member for member in down if not member.claim.ended]
+    counted = {(replica.profile.region, machine_of(replica.profile.advertise))}
+    counted.update(map(_host, [*up, *cut_off]))
+    dead_hosts = {_host(member) for member in down} - counted
+    return 1 + len(up) > len(cut_off) + len(dead_hosts) + len(unmet)
+
+
+def _host(member: Member) -> tuple[str, str]:
+    return member.record.region, machine_of(member.record.advertise) or member.record.name
 
 
 def has_room_for_lock(replica: Replica, key: Key, value: Value, reading: Reading) -> bool:
