@@ -215,6 +215,21 @@ def test_local_hits_keep_a_value_in_the_upstream():
     assert world.get("a", "hot") == "v"
 
 
+@pytest.mark.parametrize(("others", "reports"), [(10, 2), (60, 10)])
+def test_hits_are_reported_with_each_keepalive_once_the_upstream_is_half_full(others, reports, monkeypatch):
+    world = cluster("ab", maxsize=100)
+    process = world.follower("a")
+    process.put("hot", "v")
+    for number in range(others):
+        world.put("b", number, "v")
+    world.run(7 * world.tuning.keepalive_ms)
+    taken = []
+    take_used = type(process.follower).take_used
+    monkeypatch.setattr(type(process.follower), "take_used", lambda self: taken.append(self) or take_used(self))
+    world.run(10 * world.tuning.keepalive_ms)
+    assert len(taken) == reports
+
+
 def test_entries_with_too_many_fields_are_refused_by_both_sides():
     process = cluster("a").follower("a")
     with pytest.raises(Broken):

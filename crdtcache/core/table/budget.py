@@ -142,6 +142,12 @@ class Budget(ABC):
         """The accounted bytes of an entry, with its key and its part of the index."""
         return self.index.get(entry[STATE], self.index_bytes) + weight(key) + weight(entry[VALUE])
 
+    def is_half_full(self) -> bool:
+        """Whether the table takes half of a limit, so that it may soon evict."""
+        if self.maxsize is not None and 2 * self.values >= self.maxsize:
+            return True
+        return self.max_bytes is not None and 2 * self.bytes >= self.max_bytes
+
     def admits_pin(self, size: int) -> bool:
         """Whether this node may write one more pinned entry, of `size` bytes. Pins (V4) have half of each limit."""
         if self.maxsize is not None and self.pins >= shares.OWN_PINS * self.maxsize:
