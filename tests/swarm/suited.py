@@ -136,7 +136,12 @@ def forgets_keys_in_a_cut(plan: Plan) -> bool:
 
 
 def crashes_beside_a_reader(plan: Plan) -> bool:
-    return _calls(plan, "browse") and _kinds(plan) == ["crash"] and not plan.set_up.disk
+    """Whether only the reader of the pages survives, and a regular user has never come to it."""
+    set_up = plan.set_up
+    if not _calls(plan, "browse") or _kinds(plan) != ["crash"] or set_up.disk or set_up.n > 2 or _calls(plan, "clear"):
+        return False
+    regulars = [step for step in plan.steps if isinstance(step, Request) and step.name == "log_in"]
+    return any(step.host != set_up.hosts[0] and step.key.endswith(("user-0", "user-1", "user-2")) for step in regulars)
 
 
 def forgets_keys_without_a_disk(plan: Plan) -> bool:
