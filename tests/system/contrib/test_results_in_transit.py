@@ -6,6 +6,7 @@ import pytest
 
 from crdtcache.contrib._shared.internals import Internals
 from crdtcache.core.spread.roll_call import RollCall
+from crdtcache.native import extension
 from crdtcache.testing import sleep
 from crdtcache.tuning import Tuning
 from tests.system.contrib.library import Library, library
@@ -117,9 +118,30 @@ def test_a_job_finds_a_result_that_waits_for_a_later_frame():
         reader, editor = sim.hosts
         sleep(5)
         for book in range(5):
+            sim.call(lambda site: site.cache.set("busy", 1), at=reader)
+            sleep(0.01)
             assert sim.call(Library.serve, lambda site, book=book: site.title(book), at=reader) == "draft"
             sleep(0.03)
             titles[book] = "final"
             sim.call(scan, book, at=editor)
             sleep(1.1)
             assert {sim.call(lambda site, book=book: site.title(book), at=host) for host in sim.hosts} == {"final"}
+
+
+@pytest.mark.skipif(not hasattr(extension, "SharedMemoryWriter"), reason="needs Linux and the extension")
+def test_a_quick_result_reaches_another_host_with_a_later_frame():
+    def has_arrived(book):
+        return sim.call(lambda site: f"title:{book}" in site.cache, at=sim.hosts[1])
+
+    with library(2, "process") as (sim, _):
+        sleep(5)
+        at_once = []
+        for book in range(5):
+            sim.call(lambda site: site.cache.set("busy", 1))  # the worker then trusts the absences in shared memory
+            sleep(0.01)
+            sim.call(Library.serve, lambda site, book=book: site.title(book))
+            sleep(0.03)
+            at_once.append(has_arrived(book))
+            sleep(0.53)
+            assert has_arrived(book)
+        assert at_once.count(False) >= 3
