@@ -228,3 +228,19 @@ def test_a_recursion_beyond_the_limit_runs_once_for_each_key_and_outlives_no_par
     runs.clear()
     cache.delete("paths:1")
     assert paths(30) == [1_664_080]
+
+
+def test_a_part_that_was_not_stored_says_nothing_of_the_tags_that_its_function_adds(cache):
+    def fail(_user):
+        raise ConnectionError
+
+    def menu():
+        with pytest.raises(ConnectionError):
+            role(42)
+
+    role = cache.cached(key="role:{_user}")(fail)
+    cache.cached(key="menu")(menu)()
+    role.put("admin", 42)
+    cache.invalidate_tags("roles")
+    with pytest.raises(ConnectionError):
+        role(42)
