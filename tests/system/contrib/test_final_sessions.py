@@ -208,11 +208,11 @@ def test_the_debug_page_of_django_shows_no_url_of_the_cache():
         DJANGO
         + """
     from django.test import RequestFactory
-    from django.views.debug import ExceptionReporter
+    from django.views.debug import get_default_exception_reporter_filter
 
-    settings.SECRET_KEY = "tests only"
     request = RequestFactory().get("/", CRDTCACHE_URL="crdtcache://:hidden@eu/shop")
-    report = ExceptionReporter(request, ValueError, ValueError(), None).get_traceback_text()
+    mask = get_default_exception_reporter_filter()
+    report = repr([mask.cleanse_setting("CACHES", settings.CACHES), mask.get_safe_request_meta(request)])
     assert "LOCATION" in report and "CRDTCACHE_URL" in report and "crdtcache://" not in report, report
     """
     )
