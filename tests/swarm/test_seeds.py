@@ -51,7 +51,7 @@ HINTS = {
     "close-gives-up-in-an-outage": 443,
     "replaced-host-ends-distrust": 347,
     "slow-host-does-not-catch-up": 47,
-    "survivor-evicts-sessions": 4783,
+    "survivor-evicts-sessions": 463,
     "key-gc-forgets-tags": 11,
     "failover-stops-increments": 62953669,
     "other-region-ends-lock": 80,
