@@ -48,7 +48,7 @@ HINTS = {
     "flask-stores-ended-session": 347,
     "django-log-out-leaves-tag": 684,
     "dogpile-stores-invalidated-load": 131,
-    "close-gives-up-in-an-outage": 443,
+    "close-gives-up-in-an-outage": 14179,
     "replaced-host-ends-distrust": 347,
     "slow-host-does-not-catch-up": 47,
     "survivor-evicts-sessions": 463,
