@@ -47,14 +47,14 @@ def site_namespaces() -> set[str]:
     return {namespace_of(params.get("OPTIONS", {})) for params in own_aliases().values()} - {""}
 
 
-def sessions_of_twin(backend: Any) -> str:
+def sessions_under_same_keys(backend: Any) -> str:
     """The prefix of the sessions, if another alias keeps them among the keys of `backend`, which has no NAMESPACE."""
-    twins = [
+    sharing = [
         alias
         for alias, params in own_aliases().items()
         if params.get("KEY_PREFIX", "") == backend.key_prefix and not namespace_of(params.get("OPTIONS", {}))
     ]
-    if len(twins) < 2 or settings.SESSION_CACHE_ALIAS not in twins:
+    if len(sharing) < 2 or settings.SESSION_CACHE_ALIAS not in sharing:
         return ""
     keeper = adapter_of(caches[settings.SESSION_CACHE_ALIAS])
     clusters = {each._first_use.internals.settings.cluster for each in (keeper, backend)}  # noqa: SLF001 - of ours

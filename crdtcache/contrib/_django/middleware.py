@@ -69,7 +69,7 @@ class ReadYourWritesMiddleware:
             _import_views()
             self._has_views = True
             if hooks := sys.modules.get("crdtcache.contrib.responses.django_hooks"):
-                hooks.Watch(request)  # this request has entered the handler before that was wrapped
+                hooks.HookReads(request)  # this request has entered the handler before that was wrapped
         if request_scope.RequestScope.notes_results and (scope := request_scope.current()) and scope.results is None:
             scope.results = {}
             scope.start = RequestStart()

@@ -24,7 +24,7 @@ from crdtcache.loading.routes.request_reads import ALL_HEADERS, header_reads_of,
 from crdtcache.process.request_scope import GET_OR_HEAD
 
 CSRF: Final = "CSRF_COOKIE"
-#: The attributes of a request for its `Watch` while that lasts, and for the names that it has noted.
+#: The attributes of a request for its `HookReads` while that lasts, and for the names that it has noted.
 _WATCH: Final = "_crdtcache_watch"
 _NAMES: Final = "_crdtcache_names"
 
@@ -42,7 +42,7 @@ class MetaReads(InputReads):
             super()._note_source(key)
 
 
-class Watch(MetaReads, ExitStack):
+class HookReads(MetaReads, ExitStack):
     """Notes the reads of `request` from now until it is closed."""
 
     def __init__(self, request: Any) -> None:
@@ -81,11 +81,11 @@ def follow_handlers() -> None:
         return own[name].__get__(handler, type(handler))(request)  # a tracer's wrapper needs the binding
 
     def get_response(handler: object, request: object) -> Any:
-        with Watch(request):
+        with HookReads(request):
             return call("get_response", handler, request)
 
     async def get_response_async(handler: object, request: object) -> Any:
-        with Watch(request):
+        with HookReads(request):
             return await call("get_response_async", handler, request)
 
     def resolve_request(handler: object, request: object) -> Any:
