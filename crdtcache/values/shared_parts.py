@@ -11,7 +11,6 @@ from collections.abc import Iterator
 from types import SimpleNamespace
 from typing import Any, Final, TypeVar, cast
 
-from crdtcache.values.depth import parts_of
 from crdtcache.values.libraries import is_mapped
 from crdtcache.values.records import is_record
 
@@ -50,20 +49,6 @@ def _levels(value: object) -> Iterator[tuple[set[type], list[Any]]]:
         data = [part for part in parts if type(part) in of_data] if of_data else []
         yield kinds, data
         parts = gc.get_referents(*data)
-
-
-def dict_orders(value: object) -> list[list[object]]:
-    """The keys of each dict in `value` that could have another order. The fields of a record are no dict.
-
-    >>> dict_orders([{"b": 1, "a": {"c": 2}}])
-    [['b', 'a']]
-    """
-    orders: list[list[object]] = []
-    level: list[Any] = [value]
-    while level := [part for part in level if isinstance(part, dict | list) or _is_data(cast("type", type(part)))]:
-        orders += [[*part] for part in level if isinstance(part, dict) and len(part) > 1]
-        level = [part for each in level for _, part in parts_of(each)]
-    return orders
 
 
 def copy_of_data(value: T) -> T:

@@ -17,7 +17,7 @@ import uuid
 from collections.abc import Callable
 from datetime import date, datetime, time, timedelta, timezone, tzinfo
 from decimal import Decimal
-from typing import TYPE_CHECKING, Any, Final, TypeGuard
+from typing import TYPE_CHECKING, Any, Final
 
 from msgpack import ExtType
 
@@ -142,16 +142,8 @@ def has_foreign_zone(part: object) -> bool:
 
     For example, a zone of dateutil comes back as a `ZoneInfo`, and one of pytz as a fixed offset.
     """
-    return _zone_varies(part) and zone_bytes(part.tzinfo) is None
-
-
-def varying_zone(part: object) -> bytes:
-    """The stored bytes of the zone of a datetime or time, if its offset varies. They are empty for all else."""
-    return _write_zone(part) if _zone_varies(part) else b""
-
-
-def _zone_varies(part: object) -> TypeGuard[Any]:
-    return isinstance(part, (Real.datetime, time)) and part.tzinfo is not None and not _is_fixed(part.tzinfo)
+    zone = part.tzinfo if isinstance(part, (Real.datetime, time)) else None
+    return zone is not None and not _is_fixed(zone) and zone_bytes(zone) is None
 
 
 def _is_fixed(zone: tzinfo) -> bool:

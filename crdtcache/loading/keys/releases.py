@@ -28,7 +28,7 @@ ROWS: Final = f"{OWN}group:rows:"
 """The beginning of the tag of all keys that a call has for different states of its ORM objects."""
 
 DETAILS: Final = (b"", b"")
-"""Begins a last item of a key, which stands for the order of its dicts and the fields of its classes.
+"""Begins a last item of a key, which stands for the fields of the classes among its arguments.
 
 A result may depend on those, but they make no other call. So an invalidation reaches the results for all details.
 """

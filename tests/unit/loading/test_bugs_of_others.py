@@ -29,7 +29,6 @@ from crdtcache import ConfigError, EncodeError, Node
 from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.loading import runs as sync_and_async
 from crdtcache.loading import single_flight
-from crdtcache.loading.keys.releases import call_tag
 from crdtcache.timeouts import TIMEOUTS
 from tests.unit.loading.test_cached import in_threads, waiters
 from tests.waiting import eventually
@@ -455,15 +454,15 @@ def test_a_visitor_cannot_write_the_key_of_another_version(node):
     assert old.key("ada@3") != new.key("ada") != old.key("ada\x1f@3")
 
 
-def test_equal_dicts_are_one_call_in_whatever_order(node):
+def test_equal_dicts_are_one_argument_in_whatever_order(node):
     @node.cached
     def search(filters, **more):
         return 1
 
     one, two = {"colour": "red", "sizes": {"a": 1, "b": 2}}, {"sizes": {"b": 2, "a": 1}, "colour": "red"}
-    assert call_tag(search.key(one, x=1, y=2)) == call_tag(search.key(two, y=2, x=1))
+    assert search.key(one, x=1, y=2) == search.key(two, y=2, x=1)
     assert search.key({1: "a"}) != search.key({"1": "a"}) != search.key({True: "a"})
-    assert call_tag(search.key([one, 1])) == call_tag(search.key([two, 1])) != call_tag(search.key([two, 1.0]))
+    assert search.key([one, 1]) == search.key([two, 1]) != search.key([two, 1.0])
 
 
 def test_zero_and_minus_zero_one_and_true(node):

@@ -12,7 +12,6 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from crdtcache import ConfigError, Node
-from crdtcache.loading.keys.releases import key_in_0_13
 from crdtcache.native import extension
 from tests.extras import needed
 
@@ -85,35 +84,11 @@ def test_closures_over_two_connections_cannot_have_one_template():
         assert orders_in(south, ignore=["database"]).peek(1) == 1
 
 
-@pytest.mark.parametrize("template", ["day:{at}", "day:{at}:end", "{at}:{at}"])
-def test_times_with_one_offset_in_two_zones_have_two_results(template):
-    zone_of = Node().cached(key=template)(lambda at: str(at.tzinfo))
-    berlin, lagos = (datetime(2020, 1, 1, tzinfo=ZoneInfo(name)) for name in ("Europe/Berlin", "Africa/Lagos"))
-    assert [zone_of(berlin), zone_of(lagos), zone_of.peek(berlin)] == ["Europe/Berlin", "Africa/Lagos", "Europe/Berlin"]
-    assert zone_of.cache_info().currsize == 2
-    of_offset = zone_of.key(datetime.fromisoformat(berlin.isoformat()))
-    assert key_in_0_13(zone_of.key(berlin)) == (key_in_0_13(of_offset) or of_offset)
-    assert zone_of.key(berlin.replace(tzinfo=UTC)) == zone_of.key(berlin.replace(tzinfo=ZoneInfo("UTC")))
-
-
-@pytest.mark.parametrize("padding", ["", "x" * 500])
-def test_each_order_of_a_dict_has_its_result_and_an_invalidation_ends_all(padding):
-    runs = []
-
-    @Node().cached(ignore=["runs"])
-    def columns(orders, padding, **more):
-        runs.append(1)
-        return [*orders[0], *more]
-
-    def all_orders():
-        one, other = [{"a": 1, "b": 2}], [{"b": 2, "a": 1}]
-        return columns(one, padding, x=1, y=2), columns(other, padding, x=1, y=2), columns(one, padding, y=2, x=1)
-
-    assert all_orders() == all_orders() == ([*"abxy"], [*"baxy"], [*"abyx"])
-    assert len(runs) == 3
-    columns.invalidate([{"b": 2, "a": 1}], padding, y=2, x=1)
-    all_orders()
-    assert len(runs) == 6
+def test_a_time_with_an_offset_invalidates_the_equal_time_in_a_zone():
+    slot = Node().cached(key="slot:{at}")(lambda at: at.hour)
+    berlin = datetime(2020, 1, 1, 9, tzinfo=ZoneInfo("Europe/Berlin"))
+    assert slot(berlin) == 9
+    assert slot.invalidate(datetime.fromisoformat(berlin.isoformat()))
 
 
 def test_an_invalidation_reaches_the_release_whose_schema_has_other_fields(monkeypatch):

@@ -135,9 +135,7 @@ def test_different_arguments_have_different_keys(arguments):
     assert [number_of(argument) for argument in arguments * 2] == [0, 1, 0, 1]
 
 
-def test_the_order_of_a_plain_dict_is_only_a_detail_inside_an_ordered_one():
+def test_the_order_of_a_plain_dict_does_not_count_inside_an_ordered_one():
     numbers, key = iter(range(2)), register(price_in("EUR"))(5)
     number_of = Node(listen=None).cached(lambda argument: next(numbers))
-    one, other = OrderedDict(a={key: 1, "y": 2}), OrderedDict(a={"y": 2, key: 1})
-    assert number_of.key(one)[:-1] == number_of.key(other)[:-1]
-    assert number_of(one) != number_of(other)
+    assert number_of(OrderedDict(a={key: 1, "y": 2})) == number_of(OrderedDict(a={"y": 2, key: 1}))
