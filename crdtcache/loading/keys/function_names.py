@@ -33,10 +33,17 @@ from crdtcache.loading.keys.class_definitions import UnknownParts, class_name, u
 from crdtcache.loading.keys.source_places import module_name, source_place
 from crdtcache.loading.keys.templates import Templates
 from crdtcache.values.format import encode_tree
+from crdtcache.values.libraries import name_of
 
 #: The largest encoded value of a closure variable that still goes into the digest of a name, in bytes.
 _LARGEST: Final = 32_768
 _REMEMBERED: Final = 10_000
+_OF_AN_ENGINE: Final = frozenset(
+    {
+        *("sqlalchemy.orm.session:Session", "sqlalchemy.ext.asyncio.session:AsyncSession"),
+        *("sqlalchemy.engine.base:Connection", "sqlalchemy.ext.asyncio.engine:AsyncConnection"),
+    }
+)
 
 
 def has_identity(value: object) -> bool:
@@ -211,34 +218,50 @@ class _Variable(NamedTuple):
         pairs = zip(self.others, other.others, strict=False)
         return self.fixed != other.fixed or not all(_same(mine(), theirs()) for mine, theirs in pairs)
 
+    def is_data(self) -> bool:
+        """Whether all of the value has an encoding, so that a difference is certain."""
+        return all(isinstance(each(), bytes) for each in self.others)
 
-def _variables(function: Any, ignore: Collection[str]) -> Iterator[tuple[str, _Variable]]:
+
+def _variables(
+    function: Any, ignore: Collection[str], compared: Callable[[object], object] = lambda each: each
+) -> dict[str, _Variable]:
+    """`compared` gives what stands for an object without an encoding."""
+    variables = {}
     for name, value in _outside(function):
         parts = _Parts([function], [], [], [], [], [])
         if name not in ignore:
             _add_value(parts, name, value, ignore)
             if not parts.later:
                 fixed = [*parts.fixed, len(parts.others)]
-                yield name, _Variable(weak(value), fixed, [weak(each) for _, each in parts.others])
+                variables[name] = _Variable(weak(value), fixed, [weak(compared(each)) for _, each in parts.others])
+    return variables
+
+
+def _database_of(value: Any) -> object:
+    """The engine behind a session or connection of SQLAlchemy, of which each request has its own. Else `value`."""
+    if _OF_AN_ENGINE.isdisjoint(map(name_of, type(value).__mro__)):
+        return value
+    return getattr(getattr(value, "bind", value), "engine", value)
 
 
 _Firsts: TypeAlias = dict[tuple[object, ...], tuple[list[CodeType], dict[str, _Variable]]]
 """For a name or template and the code of a function, the variables of the first such function."""
 
 
-def _refuse_second(
-    firsts: _Firsts, name: str, codes: list[CodeType], function: Any, ignore: Collection[str], problem: str
-) -> None:
-    """Raises `ConfigError` if the first function with this `name` and these `codes` had other variables."""
-    own = dict(_variables(function, ignore))
+def _differences(firsts: _Firsts, name: str, codes: list[CodeType], own: dict[str, _Variable]) -> list[str]:
+    """The variables in which the first function with this `name` and these `codes` had other values."""
     if len(firsts) >= _REMEMBERED:
         firsts.pop(next(iter(firsts)), None)
-    _, first = firsts.setdefault((name, plain_name(function), *map(id, codes)), (codes, own))
-    if differ := [each for each in sorted(own.keys() & first.keys()) if own[each].differs(first[each])]:
-        raise ConfigError(
-            f"a second {plain_name(function)} would be given the results of the first: "
-            f"{problem.format(', '.join(differ))}, or write ignore={differ!r} if the results do not depend on it"
-        )
+    _, first = firsts.setdefault((name, *map(id, codes)), (codes, own))
+    return [each for each in sorted(own.keys() & first.keys()) if own[each].differs(first[each])]
+
+
+def _second(function: Any, problem: str, differ: list[str]) -> str:
+    return (
+        f"a second {plain_name(function)} would be given the results of the first: "
+        f"{problem.format(', '.join(differ))}, or write ignore={differ!r} if the results do not depend on it"
+    )
 
 
 class FunctionNames:
@@ -266,11 +289,21 @@ class FunctionNames:
                     "which has no encoding"
                 )
 
-    def add_closure(self, function: Any, ignore: Collection[str], template: str) -> None:
-        """Raises `ConfigError` if the same `def` has made a function with this `template` and other variables."""
-        if isinstance(code := getattr(function, "__code__", None), CodeType):
-            problem = "they have one template, and differ in {}; put that into the template"
-            _refuse_second(self._closures, template, [code], function, ignore, problem)
+    def add_closure(self, function: Any, ignore: Collection[str], template: str) -> str:
+        """Raises `ConfigError` if the same `def` has made a function with this `template` and other data.
+
+        Other objects without an encoding may be equivalent, as when each request makes its own client. That must fail
+        no request, so the result then says why `function` must run uncached. Otherwise it is "".
+        """
+        if not isinstance(code := getattr(function, "__code__", None), CodeType):
+            return ""
+        own = _variables(function, ignore, _database_of)
+        if not (differ := _differences(self._closures, f"{template} {plain_name(function)}", [code], own)):
+            return ""
+        text = _second(function, "they have one template, and differ in {}; put that into the template", differ)
+        if any(own[each].is_data() for each in differ):
+            raise ConfigError(text)
+        return text
 
     def forget_closures(self) -> None:
         """Note that the cache is empty, so that the next test may call an app's factory with other settings."""
@@ -287,9 +320,9 @@ class FunctionNames:
         if parts.later and not needed:
             return "", parts.later
         name = _named(function, parts)
-        if parts.others:
+        if parts.others and (differ := _differences(self._taken, name, parts.codes, _variables(function, ignore))):
             problem = "they differ only in {}, which cannot be part of a key; pass it as an argument, give each a key="
-            _refuse_second(self._taken, name, parts.codes, function, ignore, problem)
+            raise ConfigError(_second(function, problem, differ))
         return name, parts.later
 
 

@@ -51,6 +51,7 @@ class SpelledKey(KeyOf):
         self._spell = spell
         self.given = given
         self.template = plain.template
+        self.conflict = plain.conflict
         self.by_arguments = plain.by_arguments
         self.later = plain.later
 

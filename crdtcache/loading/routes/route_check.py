@@ -52,6 +52,7 @@ class RouteCheck:
     def __init__(self, cache: LoaderApi, key_of: KeyOf, function: Callable[..., Any]) -> None:
         self._cache = cache
         self._name = key_of.name
+        self._key_of = key_of
         parameters = key_of.signature.parameters
         self._unkeyed = [each for name, each in parameters.items() if name in key_of.ignored or not key_of.repeats]
         self._checks_hits = any(each.default is not each.empty for each in self._unkeyed)
@@ -85,6 +86,8 @@ class RouteCheck:
 
     def refuses(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> bool:
         """Whether the call with these arguments must run without the cache."""
+        if self._key_of.conflict:
+            return True
         arguments = (*args, *kwargs.values())
         if self._is_routed or (self._is_first_call and self.is_flask_view()):
             self.note_route()

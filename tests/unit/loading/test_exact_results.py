@@ -2,16 +2,15 @@
 
 import asyncio
 import dataclasses
-import sqlite3
 import uuid
-from contextlib import closing
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from zoneinfo import ZoneInfo
 
 import pytest
 
-from crdtcache import ConfigError, Node
+from crdtcache import Node
+from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.native import extension
 from tests.extras import needed
 
@@ -71,17 +70,54 @@ def test_a_result_of_a_subclass_that_no_other_process_can_find_is_not_stored():
     assert (type(hit[0]), runs) == (Local, 2)
 
 
-def test_closures_over_two_connections_cannot_have_one_template():
+@pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize("is_batch", [False, True])
+def test_a_second_closure_over_another_object_runs_uncached(is_async, is_batch, caplog):
     cache = Node()
+    run = asyncio.run if is_async else lambda result: result
+    page = [1] if is_batch else 1
 
-    def orders_in(database, **options):
-        return cache.cached(key="orders:{page}", **options)(lambda page: database.total_changes + page)
+    class Client:
+        def __init__(self, name):
+            self.answer = {1: name} if is_batch else name
 
-    with closing(sqlite3.connect(":memory:")) as north, closing(sqlite3.connect(":memory:")) as south:
-        assert orders_in(north)(1) == orders_in(north)(1) == 1
-        with pytest.raises(ConfigError, match=r"ignore=\['database'\]"):
-            orders_in(south)
-        assert orders_in(south, ignore=["database"]).peek(1) == 1
+    def orders_in(client, **options):
+        async def aorders(page):
+            return client.answer
+
+        decorator = (cache.cached_many if is_batch else cache.cached)(key="orders:{page}", **options)
+        return decorator(aorders if is_async else lambda page: client.answer)
+
+    north, south = Client("north"), Client("south")
+    first = orders_in(north)
+    assert run(first(page)) == north.answer
+    for _ in range(2):
+        second = orders_in(south)
+        assert run(second(page)) == run(second(page)) == south.answer
+        status = run(second.with_status(page))
+        assert (status[1] if is_batch else status)[:2] == ("south", "loaded")
+    assert (first.peek(1), second.peek(1)) == ("north", MISSING)
+    assert caplog.text.count("ignore=['client']") == 1
+    assert orders_in(south, ignore=["client"]).peek(1) == "north"
+    for end in second.invalidate, lambda page: run(second.refresh(page)), lambda _: second.put("south", 1):
+        run(first(page))
+        end(page)
+        assert first.peek(1) is MISSING
+
+
+def test_closures_over_the_sessions_of_one_engine_share_their_results():
+    needed("sqlalchemy")
+    from sqlalchemy import create_engine
+    from sqlalchemy.orm import Session
+
+    cache, numbers = Node(), iter(range(9))
+
+    def request(engine):
+        with Session(engine) as session:
+            return cache.cached(key="orders", ignore=["numbers"])(lambda: session and next(numbers))()
+
+    north, south = create_engine("sqlite://"), create_engine("sqlite://")
+    assert [request(each) for each in (north, north, south, south, north)] == [0, 0, 1, 2, 0]
 
 
 def test_a_time_with_an_offset_invalidates_the_equal_time_in_a_zone():

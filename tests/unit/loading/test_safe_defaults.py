@@ -261,7 +261,7 @@ def source_of(cache, settings):
     return cache.cached(key="source")(lambda: settings["database"])
 
 
-def test_the_methods_of_two_objects_share_no_template():
+def test_the_methods_of_two_objects_share_no_template(caplog):
     cache = Node()
 
     class Shop:
@@ -273,6 +273,6 @@ def test_the_methods_of_two_objects_share_no_template():
 
     north, decorate = Shop("north"), cache.cached(key="orders:{page}")
     assert decorate(north.orders)(1) == decorate(north.orders)(1) == "north"
-    with pytest.raises(ConfigError, match=r"ignore=\['self'\]"):
-        decorate(Shop("south").orders)
+    assert decorate(Shop("south").orders)(1) == "south"
+    assert "ignore=['self']" in caplog.text
     assert cache.cached(key="orders:{page}", ignore=["self"])(Shop("south").orders)(1) == "north"
