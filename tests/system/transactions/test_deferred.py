@@ -220,6 +220,8 @@ def test_a_write_during_the_second_check_of_a_save_stays(monkeypatch):
         ("with a as (select id from t) select * from a where charge(id)", True),
         ("with recursive a(n) as (values (1)) select string_agg(b, 'f(x)') from a, unnest(c) as u(b)", False),
         ("select substr(a, 1), b::varchar(3), jsonb_build_object('c', c) from t where d between (1) and 2", False),
+        ("select json(a), julianday(b), cume_dist() over () from t group by grouping sets ((a))", False),
+        ("select cast(a as character varying(3)) from t where word_similarity(a, b) > some(c)", False),
         ("pragma table_info(t)", False),
         ("select to_char(day, 'YYYY') from t", False),
         ("select now(), pg_sleep(1)", False),
