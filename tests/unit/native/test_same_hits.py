@@ -20,7 +20,7 @@ from tests.unit.native import needs_extension
 pytestmark = needs_extension
 
 ARGUMENTS = [0, 1, -7, 10, 2**63 - 1, -(2**63), 2**70, True, None, 1.0, b"a", UUID(int=5), "", "1", "None", "a", "é"]
-ARGUMENTS += ["a:b", "a-b", "\x1f", "x" * 150, "x" * 201]
+ARGUMENTS += ["a:b", ":", "a/b", "a{b", "a:" * 75, "a:\x1f", "é:", "a-b", "\x1f", "x" * 150, "x" * 201]
 ARGUMENTS += [SimpleNamespace(real=each, owner=SimpleNamespace(id=each)) for each in (3, "a", "a:b", None, [])]
 OPTIONS = [
     {},
@@ -31,6 +31,8 @@ OPTIONS = [
         for key in ("user:{a}", "{a}:{b}:{c}", "{c}-{a}", "{a}{b}", "{b}/{b}", "é{a}", "{a!r}", "{{{a}}}", "")
     ),
     {"key": "{a}:{b}", "version": 3},
+    {"key": "user/{a}.json", "version": 3},
+    {"key": "{a}|{b}/{c}"},
     {"key": "{a.real}:{b}"},
     {"key": "{a.owner.id}"},
 ]
@@ -62,6 +64,18 @@ def test_a_call_finds_what_lies_under_its_key(options, function):
         if key is not TypeError:
             node[key] = number
         assert outcome(cached, args, kwargs) == (TypeError if key is TypeError else number), (args, kwargs)
+
+
+@pytest.mark.parametrize("version", [0, 3])
+@pytest.mark.parametrize("key", ["{}:{b}", "user:{}/{b}", "user/{}|{b}.json", "{}:of/{b}", "{b}, {}"])
+def test_a_batch_finds_what_lies_under_its_keys(key, version):
+    node = Node()
+    many = node.cached_many(key=key, version=version)(lambda a, b: {})
+    plain = [each for each in ARGUMENTS if isinstance(each, str | UUID) or type(each) is int]
+    for other in plain:
+        expected = {each: repr(many.key(each, other)) for each in plain}
+        node.update({many.key(each, other): value for each, value in expected.items()})
+        assert many(plain, other) == expected
 
 
 def python_calls(call):
@@ -132,6 +146,22 @@ def test_the_hit_of_a_method_only_binds_in_python(options):
     assert bound(user) == shop.cart.peek(user) == [1, 7]
     assert python_calls(lambda: bound(user)) == []
     assert len(python_calls(lambda: shop.cart(user))) == 1
+
+
+@pytest.mark.parametrize(
+    ("options", "argument", "key"),
+    [
+        ({"key": "user:{a}"}, "eu:7", "user:eu:7\x1f4,"),
+        ({"key": "user/{a}.json", "version": 3}, "eu/7", "user/eu/7.json\x1f4,\x1f@3"),
+        ({"key": "{a}|{a}"}, "eu:7", "eu:7|eu:7\x1f4,4,"),
+    ],
+)
+def test_the_hit_for_an_argument_with_a_mark_runs_in_c(options, argument, key):
+    node = Node()
+    load = node.cached(**options)(lambda a: [a])
+    assert load(argument) == [argument]
+    assert list(node) == [load.key(argument)] == [key]
+    assert python_calls(lambda: load(argument)) == []
 
 
 def test_a_stale_value_is_no_hit():
