@@ -124,14 +124,14 @@ Prefix: TypeAlias = str | bytes | tuple[Key, ...]
 
 
 def _stored(entry: Entry | None) -> object:
-    return entry[VALUE] if entry is not None and entry[STATE] == LIVE else MISSING
+    return entry[VALUE] if entry is not None and entry[STATE] == LIVE and entry[VALUE] != PLACEHOLDER else MISSING
 
 
 def kind_of(outcome: Outcome) -> str:
     """The kind of event that an outcome of the replica is; "" for those that only concern the driver."""
     if not isinstance(outcome, Change):
         return _KIND_OF.get(outcome.__class__, "")
-    return "" if _stored(_subject(outcome)) == PLACEHOLDER else outcome.kind
+    return "" if _subject(outcome)[VALUE] == PLACEHOLDER else outcome.kind
 
 
 def _subject(change: Change) -> Entry:

@@ -23,6 +23,7 @@ from crdtcache.cache.tags import VOID
 from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.core.entry import Value, version_of
 from crdtcache.core.map.internal_keys import is_tag
+from crdtcache.core.map.source_lag import SourceLag
 from crdtcache.errors import EncodeError, ValueTooLarge
 from crdtcache.loading.keys.releases import OWN, call_tag
 from crdtcache.loading.misses.shared_tag_versions import SharedTagVersions
@@ -67,7 +68,8 @@ def _depend_on_unstored(run: Run, source: Source, load: Load) -> None:
     """A part that is not stored, as one that is too large, needs an entry that a `delete` or `set` of its key ends."""
     cache = source.cache
     key = cache.converter.as_key(load.key)
-    as_of = cache.began(key)
+    as_of = load.as_of or cache.began(key)
+    lag = SourceLag(source.rule.lag_ms, run.began[0], shortens=False) if source.rule.lag_ms else None
     hidden = cache.reader.visible(key)
     is_outdated = load.is_private or cache.invalidations.may_have_changed(key, run.began)
     is_unsure = is_outdated or cache.presence_of(key).is_unanswered or cache.reader.peek(key) is not MISSING
@@ -78,8 +80,10 @@ def _depend_on_unstored(run: Run, source: Source, load: Load) -> None:
         lasting_ms = source.lasting_ms()
         ttl = None if lasting_ms is None else (lasting_ms or _UNKNOWN_LASTING_MS) / 1_000
         with suppress_not_saved(cache, source.rule.name):
-            _, version = cache.store_loaded(key, PLACEHOLDER, ttl, as_of, kind=WriteKind.RESULT)
+            _, version = cache.store_loaded(key, PLACEHOLDER, ttl, as_of, lag=lag, kind=WriteKind.RESULT)
     run.learn((VOID if version is None else (key, *version),))
+    if lag is not None and not run.has_lag:
+        run.until_ms = min(run.until_ms, cache.lag_after_cuts.for_whole_ms(lag.lag_ms))
 
 
 def _add_lacking_tags(run: Run, source: Source, load: Load) -> None:

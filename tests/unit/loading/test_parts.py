@@ -8,7 +8,7 @@ from itertools import islice
 
 import pytest
 
-from crdtcache import Node
+from crdtcache import MISSING, Node
 from crdtcache.testing import FakeClock
 
 
@@ -127,7 +127,8 @@ def test_the_key_of_a_part_that_was_not_stored_is_free_and_causes_no_event(cache
         assert [key for key in cache if key.startswith("user:")] == []
         cache.delete("user:1")
         assert cache.add("user:2", "Ada")
-        assert [(event.kind, event.key, event.value) for event in islice(events, 1)] == [("set", "user:2", "Ada")]
+        [event] = islice(events, 1)
+    assert (event.kind, event.key, event.value, event.old) == ("set", "user:2", "Ada", MISSING)
     assert cache.incr("user:3") == 1
 
 
@@ -244,3 +245,12 @@ def test_a_part_that_was_not_stored_says_nothing_of_the_tags_that_its_function_a
     cache.invalidate_tags("roles")
     with pytest.raises(ConnectionError):
         role(42)
+
+
+def test_a_part_that_was_not_stored_begins_no_source_lag(cache):
+    rows = {1: None}
+    user = cache.cached(key="user:{n}", ttl=600, source_lag=30, cache_if=bool)(lambda n: rows[n])
+    cache.cached(key="names")(lambda: [user(1)])()
+    rows[1] = "Ada"
+    assert user(1) == "Ada"
+    assert cache.ttl("user:1") > 500
