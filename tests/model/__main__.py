@@ -22,6 +22,7 @@ from pathlib import Path
 import django.conf
 import hypothesis
 from django.core.cache import CacheKeyWarning
+from hypothesis.internal.conjecture import providers
 from hypothesis.stateful import run_state_machine_as_test
 
 from crdtcache import native
@@ -71,6 +72,8 @@ def main() -> int:
     errors.setLevel(logging.ERROR)
     logging.getLogger().addHandler(errors)
     stretch_timeouts()
+    # Hypothesis would also draw the constants of the modules imported so far, so a seed would not repeat a run.
+    providers.is_local_module_file = lambda _: False
     has_failed = False
     with tempfile.TemporaryDirectory() as folder, asyncio.Runner() as loop:
         tempfile.tempdir = folder  # for the host lock, so that these nodes meet no others
