@@ -31,6 +31,8 @@ class Django:
     __contains__ = has_key
 
     def set(self, key, value, timeout=TIMEOUT, nx=False, xx=False, tags=()):
+        if nx and tags:
+            raise ConfigError
         if nx:
             return self.add(key, value, timeout)
         old = self._cache._present(key)
