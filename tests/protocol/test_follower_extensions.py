@@ -245,9 +245,9 @@ def test_a_malformed_extension_ends_the_connection(world, worker, fields):
     assert world.held("a", "k") == before
 
 
-def session_with_a_disk():
+def session_with_a_disk(**limits):
     """A worker of `a`, the session "k" with its tag, and a disk at `a` for evicted values."""
-    world = cluster("ab")
+    world = cluster("ab", **limits)
     world["a"]._state.keeps_evicted = True
     worker = world.follower("a")
     world.put("a", TAG, None, 10 * TTL_MS)
@@ -285,3 +285,33 @@ def test_once_sessions_are_evicted_a_tag_looks_as_new_as_its_session():
     world["a"].report.journal.note_evicted_session(world.wall_ms("a"))
     assert {read(worker)} == expiries(world)
     assert tag_lag_ms(world) <= 0
+
+
+@pytest.mark.parametrize("are_evicted", [False, True])
+def test_key_gc_ends_an_evicted_session_by_its_last_extension_and_not_by_the_age_of_its_tag(monkeypatch, are_evicted):
+    def write_pages(count):
+        for _ in range(count):
+            pages[f"page:{len(pages)}"] = world.wall_ms("a")
+            world.put("a", next(reversed(pages)), "x")
+            world.run(10)
+
+    monkeypatch.setattr(tags, "SESSION_LEAD_MS", 3_000)
+    world, worker = session_with_a_disk(max_bytes=60_000)
+    for node in world.nodes.values():
+        node._state.keeps_evicted = node.table.budget.indexes_disk = True
+    pages = {}
+    if are_evicted:
+        world["a"].report.journal.note_evicted_session(world.wall_ms("a"))
+    for _ in range(10):
+        write_pages(20)
+        assert {read(worker)} == expiries(world)
+    needed_ms = stamp_ms(world.held("a", "k")[TOUCH]) - (0 if are_evicted else 3_100)
+    earlier = [key for key, written_ms in pages.items() if written_ms < needed_ms]
+    for name in "ab":
+        assert world[name].operations.evict("k", world.reading(name))
+    assert any(world.held("a", key) for key in earlier)
+    while world.held("a", TAG) is not None:
+        assert len(pages) < 2_000
+        write_pages(1)
+    world.run(100)
+    assert not any(world.held("a", key) for key in earlier)
