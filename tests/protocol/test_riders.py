@@ -85,3 +85,11 @@ def test_it_leaves_at_once_while_the_former_release_may_run(world, worker):
     world.carry()
     load(worker, "k")
     assert len(world["a"].ready()) == 2
+
+
+@pytest.mark.parametrize(("name", "offset_ms"), [("a", 50), ("b", -50), ("c", 50)])
+def test_it_leaves_at_once_while_any_clock_is_off(world, worker, name, offset_ms):
+    world.offset_ms[name] = offset_ms
+    world.run(5_000)
+    load(worker, "k")
+    assert len(world["a"].ready()) == 2

@@ -113,9 +113,15 @@ def test_values_that_another_host_would_not_compute_are_awaited(mode):
         assert on_each_host(lambda site: site.brief(1)) == ["final"] * 2
 
 
-def test_a_job_finds_a_result_that_waits_for_a_later_frame():
+@pytest.mark.parametrize(
+    ("ending", "ahead_s"),
+    [("scan", 0), ("put", 0), ("invalidate", 0), ("cache_clear", 0), ("refresh", 0), ("refresh", 0.4)],
+)
+def test_a_job_beats_a_result_that_may_wait_for_a_later_frame(ending, ahead_s):
     with library(2, "process") as (sim, titles):
         reader, editor = sim.hosts
+        if ahead_s:
+            sim.fault("skew", reader, 600, by=ahead_s)
         sleep(5)
         for book in range(5):
             sim.call(lambda site: site.cache.set("busy", 1), at=reader)
@@ -123,7 +129,7 @@ def test_a_job_finds_a_result_that_waits_for_a_later_frame():
             assert sim.call(Library.serve, lambda site, book=book: site.title(book), at=reader) == "draft"
             sleep(0.03)
             titles[book] = "final"
-            sim.call(scan, book, at=editor)
+            sim.call(ENDINGS[ending], book, at=editor)
             sleep(1.1)
             assert {sim.call(lambda site, book=book: site.title(book), at=host) for host in sim.hosts} == {"final"}
 
