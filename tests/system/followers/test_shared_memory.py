@@ -43,6 +43,43 @@ def test_what_one_worker_has_asked_for_is_local_in_all(host):
         assert second("[cache.clear(), cache.get(0)]") == [None, None]
 
 
+MANY = """
+runs = []
+@cache.cached_many(key="row:{}", tags=["of:{}"], ttl=600)
+def many(ids):
+    runs.append(ids)
+    return {each: [each, len(runs)] for each in ids}
+"""
+
+
+@pytest.mark.parametrize("is_pure", [False, True])
+def test_a_batch_of_hits_in_a_worker_sees_each_change(host, monkeypatch, is_pure):
+    with Worker(host) as replica:
+        if is_pure:
+            program = f"import os; os.environ['CRDTCACHE_PURE_PYTHON'] = '1'\n{support.PROGRAM}"
+            monkeypatch.setattr(support, "PROGRAM", program)
+        replica(f"exec({MANY!r}, globals())")
+        ids = ["eu:1", "eu:2", "eu:3", "4"]
+        read = f"many({ids})"
+        expected = {each: [each, 1] for each in ids}
+        assert replica(read) == expected
+        with Worker(host, replica.address) as worker:
+            assert worker(f"exec({MANY!r}, globals()) or cache.wait_ready(60)")
+            eventually(lambda: worker(f"[many.peek(each) == [each, 1] for each in {ids}]") == [True] * 4)
+            assert worker(f"[{read}, {read}, runs]") == [expected, expected, []]
+            changes = {
+                "cache.invalidate_tags('of:eu:1')": {"eu:1": ["eu:1", 1]},
+                "many.invalidate('eu:2')": {"eu:2": ["eu:2", 2]},
+                "many.put('new', 'eu:3')": {"eu:3": "new"},
+                "many.cache_clear()": {each: [each, 3] for each in ids},
+            }
+            for change, changed in changes.items():
+                assert worker(f"[{change}, cache.wait_replicated(to='region', timeout=30).ok][1]")
+                expected |= changed
+                assert worker(f"[{read}, {read}]") == [expected, expected]
+            assert worker("runs") == [["eu:1"], ["eu:2"], ids]
+
+
 def test_the_replica_keeps_what_workers_read_in_shared_memory(host):
     with Worker(host, maxsize=100) as replica, Worker(host, replica.address, maxsize=100) as worker:
         replica("cache.set('hot', 1) and None")
