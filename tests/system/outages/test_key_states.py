@@ -204,6 +204,7 @@ def test_a_shorter_life_does_not_end_a_hidden_code_or_count_at_once(worker):
 
 # These read the entry of a tag or a lock, a certain version, or one that `presence` judges too.
 READERS_OF_ENTRIES = {
+    "fill_order": {"_put"},
     "invalidations": {"invalidate_keeping_stale", "hide"},
     "key_patterns": {"_run"},
     "loader_api": {"shows"},

@@ -54,9 +54,12 @@ LOADS = {
 def test_a_worker_without_a_lease_keeps_no_result(state):
     database = {}
 
+    def query():
+        return database["admin"]
+
     def load_row(cache, load, row):
         database["admin"] = row
-        return load(cache, lambda: database["admin"])
+        return load(cache, query)
 
     def load_twice(cache):
         return {name: [load_row(cache, load, row) for row in (1, 2)] for name, load in LOADS.items()}

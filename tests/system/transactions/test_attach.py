@@ -266,7 +266,7 @@ def test_a_later_lock_reads_the_database(session, post, statements, lock):
     ("sql", "credits"),
     [
         ("select count(*), lower(title) from post", 10),
-        ("select hex(1)", 110),
+        ("select last_insert_rowid()", 110),
         ("begin immediate", 110),
         ("delete from likes", 110),
         ("update user set credits = credits + 5", 115),
