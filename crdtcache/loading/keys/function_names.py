@@ -219,8 +219,8 @@ class _Variable(NamedTuple):
         return self.fixed != other.fixed or not all(_same(mine(), theirs()) for mine, theirs in pairs)
 
     def is_data(self) -> bool:
-        """Whether all of the value has an encoding, so that a difference is certain."""
-        return all(isinstance(each(), bytes) for each in self.others)
+        """Whether a difference is certain. A list or a dict may be the first one, which has changed since."""
+        return not self.others
 
 
 def _variables(
