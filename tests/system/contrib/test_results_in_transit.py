@@ -7,6 +7,7 @@ import pytest
 from crdtcache.contrib._shared.internals import Internals
 from crdtcache.core.spread.roll_call import RollCall
 from crdtcache.native import extension
+from crdtcache.process.request_scope import RequestScope
 from crdtcache.testing import sleep
 from crdtcache.tuning import Tuning
 from tests.system.contrib.library import Library, library
@@ -135,7 +136,9 @@ def test_a_job_beats_a_result_that_may_wait_for_a_later_frame(ending, ahead_s):
 
 
 @pytest.mark.skipif(not hasattr(extension, "SharedMemoryWriter"), reason="needs Linux and the extension")
-def test_a_quick_result_reaches_another_host_with_a_later_frame():
+def test_a_quick_result_reaches_another_host_with_a_later_frame(monkeypatch):
+    monkeypatch.setattr(RequestScope, "notes_results", False)  # as in a process without cached pages
+
     def has_arrived(book):
         return sim.call(lambda site: f"title:{book}" in site.cache, at=sim.hosts[1])
 
