@@ -149,7 +149,12 @@ def test_the_methods_of_django_redis_change_both_caches_and_its_sets_stay_in_red
 @pytest.mark.parametrize("later", ["second", None])
 def test_writers_that_reach_the_caches_in_opposite_orders_leave_them_equal(bridge, cluster, after, read, later):
     one, other = bridge(read), bridge(read, cluster[1])
-    after(one.old, "set", lambda: other.set("key", later) if later else other.delete("key"))
+
+    def overtake():
+        other.set("key", later) if later else other.delete("key")
+        assert cluster.converged(60)  # a change that arrives after the copy would end it, by "crossed changes" (A6)
+
+    after(one.old, "set", overtake)
     one.set("key", "first")
     assert cluster.converged(60)
     assert (one.old.get("key"), one.new.get("key"), other.new.get("key")) == (later,) * 3
