@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import itertools
 import tracemalloc
 from collections import OrderedDict, deque
@@ -17,6 +18,14 @@ from crdtcache.values.size_precheck import room_after
 
 LIMIT = 1_000_000
 TEXT = "x" * 100_000
+
+
+@pytest.fixture(autouse=True)
+def _no_collections():
+    """A collection at the recursion limit would leave no room for the finalizers of earlier tests' garbage."""
+    gc.disable()
+    yield
+    gc.enable()
 
 
 @dataclass(frozen=True)
