@@ -34,7 +34,8 @@ def test_a_backlog_is_a_condition_on_both_sides_until_it_ends(cluster, monkeypat
         assert f'crdtcache_send_lag_seconds{{node="{eu.name}",region="ap"}} 12\n' in exposition([eu.status()])
     assert ap.status()["regions"]["eu"]["lag_ms"] > 10_000
     assert ap.status()["ready"]
-    assert eu.peers[0].send_lag_ms == eu.status()["peers"][0]["send_lag_ms"] > 10_000
+    with cluster.clock.exact():
+        assert eu.peers[0].send_lag_ms == eu.status()["peers"][0]["send_lag_ms"] > 10_000
     assert len(eu.peers[0]) == 10  # programs unpack it
     monkeypatch.undo()
     cluster.advance("5s")
