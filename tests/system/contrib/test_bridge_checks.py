@@ -236,6 +236,7 @@ def test_a_rollback_to_a_full_redis_keeps_all_active_users(bridge, monkeypatch, 
         time.sleep(1.1)
         for first in range(0, 1_000, 10):
             cache.set_many({f"{filler}{number}": "x" * 5_000 for number in range(first, first + 10)})
+        time.sleep(1.1)  # among keys of one age, Redis may evict any, and so also the record of the next reads
         assert len(cache.get_many(users)) == 50
         cache._both.evidence.send()
         assert len(cache.old.get_many(users)) < 25
