@@ -7,12 +7,14 @@ from __future__ import annotations
 
 import os
 import signal
+import time
 from contextlib import ExitStack
 
 import pytest
 
 from crdtcache import Node
 from crdtcache.native import extension
+from crdtcache.timeouts import TIMEOUTS
 from tests.system.followers import support
 from tests.system.followers.stress import FAULTS, stress
 from tests.system.followers.support import Worker, eventually
@@ -213,5 +215,6 @@ def test_a_replica_that_may_lack_entries_guarantees_no_absence(host):
         misses_at_once = f"[len(cache), {ASKED} == (cache.get(time.time_ns()) or {ASKED})][1]"
         eventually(lambda: worker(misses_at_once))
         replica("setattr(type(cache._assembly.roles), 'update_upstream', lambda _: None)")
-        replica("setattr(cache._assembly.roles.upstream, 'authoritative', False) or time.sleep(0.2)")
+        replica("setattr(cache._assembly.roles.upstream, 'authoritative', False)")
+        time.sleep(TIMEOUTS.shared_absence_ms / 1_000)  # the guarantee of its last turn ends
         assert not any(worker(misses_at_once) for _ in range(5))
