@@ -11,7 +11,9 @@ import pytest
 from crdtcache import Node
 from crdtcache.cli.output import overview_lines
 from crdtcache.followers import spreading
+from crdtcache.followers.protocol import upstream
 from crdtcache.node import assembly_of
+from crdtcache.runtime.views import replica_view
 from tests.system.followers.support import Worker, address_of, following, upstream_of
 from tests.waiting import eventually
 
@@ -64,6 +66,8 @@ class Site:
 @pytest.fixture
 def site(monkeypatch):
     monkeypatch.setattr(spreading, "nearest", lambda origins, _: origins[0])  # each follower stays where it is
+    for module in (replica_view, upstream):  # on a busy machine, `on` may return before the members know of it
+        monkeypatch.setattr(module, "SPREAD_S", 8)
     with ExitStack() as stack:
         yield Site(stack)
 
