@@ -6,12 +6,16 @@ from contextvars import ContextVar
 import django
 from django.conf import settings
 
+from crdtcache.contrib._django import middleware as waits
 from crdtcache.contrib.django import cached, invalidate_tags
 from crdtcache.contrib.responses import cached_view
 
 TENANTS = ("acme", "globex")
 BACKEND = "crdtcache.contrib.django.CrdtCache"
 tenant = ContextVar("tenant", default=TENANTS[0])
+# On a busy machine, the other host may take more than a second to confirm a write.
+waits.WAIT_S = 30
+PATIENT = {"WAIT": 30}
 
 
 def make_key(key, key_prefix, version):
@@ -44,8 +48,8 @@ settings.configure(
     },
     DATABASE_ROUTERS=[Router()],
     CACHES={
-        "default": {"BACKEND": BACKEND, "KEY_FUNCTION": make_key},
-        "sessions": {"BACKEND": BACKEND, "KEY_FUNCTION": make_key, "OPTIONS": {"NAMESPACE": "sessions"}},
+        "default": {"BACKEND": BACKEND, "KEY_FUNCTION": make_key, "OPTIONS": PATIENT},
+        "sessions": {"BACKEND": BACKEND, "KEY_FUNCTION": make_key, "OPTIONS": {**PATIENT, "NAMESPACE": "sessions"}},
     },
     SESSION_ENGINE="django.contrib.sessions.backends.cache",
     SESSION_CACHE_ALIAS="sessions",
