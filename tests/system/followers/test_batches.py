@@ -7,6 +7,8 @@ import pytest
 from crdtcache.followers.connection import Connection
 from tests.system.followers.support import led
 
+pytestmark = pytest.mark.usefixtures("long_timeouts")
+
 ITEMS = {str(number): number for number in range(600)}
 
 

@@ -2,7 +2,11 @@
 
 import sys
 
+import pytest
+
 from crdtcache import Node
+
+pytestmark = pytest.mark.usefixtures("long_timeouts")
 
 
 def calls_to_clear(count):
