@@ -15,7 +15,7 @@ BACKEND = "crdtcache.contrib.django.CrdtCache"
 tenant = ContextVar("tenant", default=TENANTS[0])
 # On a busy machine, the other host may take more than a second to confirm a write.
 waits.WAIT_S = 30
-PATIENT = {"WAIT": 30}
+LONG_WAIT = {"WAIT": 30}
 
 
 def make_key(key, key_prefix, version):
@@ -48,8 +48,8 @@ settings.configure(
     },
     DATABASE_ROUTERS=[Router()],
     CACHES={
-        "default": {"BACKEND": BACKEND, "KEY_FUNCTION": make_key, "OPTIONS": PATIENT},
-        "sessions": {"BACKEND": BACKEND, "KEY_FUNCTION": make_key, "OPTIONS": {**PATIENT, "NAMESPACE": "sessions"}},
+        "default": {"BACKEND": BACKEND, "KEY_FUNCTION": make_key, "OPTIONS": LONG_WAIT},
+        "sessions": {"BACKEND": BACKEND, "KEY_FUNCTION": make_key, "OPTIONS": {**LONG_WAIT, "NAMESPACE": "sessions"}},
     },
     SESSION_ENGINE="django.contrib.sessions.backends.cache",
     SESSION_CACHE_ALIAS="sessions",
