@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import inspect
 import itertools
 import tracemalloc
 from collections import OrderedDict, deque
@@ -147,6 +148,14 @@ def test_the_stated_depth_holds_for_each_container(each_encoder, wrap):
     for depth, inner in itertools.product([101, 1_100], [0, "\ud800"]):
         with pytest.raises(EncodeError, match="the limit is 100 levels"):
             encode(nested(wrap, inner, depth), LIMIT)
+
+
+def test_the_deepest_set_leaves_room_on_the_stack_for_its_caller(each_encoder):
+    def encode_after(calls):
+        return encode_after(calls - 1) if calls > 0 else encode(value, LIMIT)
+
+    value = nested(lambda inner: frozenset([inner, 2]), 0, 100)
+    assert decode(encode_after(100 - len(inspect.stack(0)))) == value
 
 
 def test_a_value_past_the_depth_replaces_nothing_and_a_function_still_returns_it():
