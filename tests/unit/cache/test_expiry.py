@@ -174,7 +174,8 @@ def test_expire_with_nothing_left_deletes(node):
     assert node.expire("k", -5) is False
 
 
-def test_check_expiry_says_which(node, clock):
+def test_check_expiry_says_which(clock):
+    node = Node(clock=clock, sweep_interval="1h")  # or the upstream of a follower may expire them first
     node.set("a", 1, ttl=1)
     node.set("b", 2, ttl=1)
     node.set("c", 3, ttl=9)
