@@ -10,7 +10,7 @@ from crdtcache.network.security.hello import pack
 from crdtcache.testing.proxy import Relay, named_in
 from tests.unit.network.test_handshake import HELLO
 from tests.unit.network.test_handshake import PLAIN as OPENING
-from tests.waiting import aeventually
+from tests.waiting import LIMIT_S, aeventually
 
 DELAYS = {("eu", "ap"): 0.08, ("ap", "eu"): 0.05}
 SERVICES = {"eu-1": "eu", "eu-2": "eu", "ap-1": "ap"}
@@ -83,7 +83,7 @@ async def take(stream, size):
 
 async def refused(stream):
     """Whether the other end resets the connection, without a byte having come."""
-    with trio.fail_after(2):
+    with trio.fail_after(LIMIT_S):
         try:
             return await stream.receive_some(1) == b"reset expected"
         except trio.BrokenResourceError:
@@ -133,7 +133,7 @@ async def test_an_orderly_end_is_passed_on_both_ways(world):
     _, ports, _, _ = world
     stream = await dial(ports, "eu-2", "eu")
     await stream.send_eof()
-    with trio.fail_after(2):
+    with trio.fail_after(LIMIT_S):
         assert await take(stream, len(greeting("eu"))) == greeting("eu")
         assert await stream.receive_some(1) == b""
 
@@ -159,7 +159,7 @@ async def test_a_cut_resets_what_is_open_drops_what_is_in_flight_and_refuses_new
     assert relay.status()["reset"] == 1
     relay.heal()
     again = await dial(ports, "ap-1", "eu")
-    with trio.fail_after(2):
+    with trio.fail_after(LIMIT_S):
         assert await take(again, len(greeting("eu"))) == greeting("eu")
 
 
