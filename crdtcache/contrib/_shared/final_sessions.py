@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
-from crdtcache import NoAnswer, Node
+from crdtcache import NoAnswer, Node, Version
 from crdtcache.cache.interfaces.cluster_view import Reach, Skips
 from crdtcache.cache.tags import tag_keys
 from crdtcache.cache.waiting_reads import WaitPolicy
@@ -53,7 +53,7 @@ class FinalSessions(NamedTuple):
         yield from reach((), self.wait_policy)
         self.internals.fills.settle(key)  # a session is never a fill
         set_ = partial(self._before_wait, self.node.set)
-        write = Either(set_, self.node.aset, key, data, ttl, tags=tags, if_present=if_present)
+        write = Either(set_, self._aset, key, data, ttl, tags=tags, if_present=if_present)
         large = waiting.state.ledger.large
         try:
             yield write
@@ -65,6 +65,15 @@ class FinalSessions(NamedTuple):
         finally:
             waiting.send_deferred()
         return True
+
+    async def _aset(
+        self, key: str, data: object, ttl: Seconds | None, *, tags: list[str], if_present: bool
+    ) -> Version | None:
+        """`Node.aset`. A new session reads only its tags, and needs no round trip if shared memory shows them."""
+        if if_present or not self.internals.can_read_tags(tags):
+            return await self.node.aset(key, data, ttl, tags=tags, if_present=if_present)
+        write = partial(self._before_wait, self.node.set, key, data, ttl, tags=tags)
+        return await self.internals.waiting.achange(write)
 
     def end(self, keys: Sequence[str], delete: Callable[[list[str]], T], others: Sequence[str] = ()) -> StepsTo[T]:
         """End the sessions under `keys`, and return the result of `delete`, which gets those keys and the `others`.
