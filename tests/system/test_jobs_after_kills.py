@@ -20,3 +20,12 @@ def test_a_job_has_a_winner_after_the_kills_of_all_replicas_but_not_in_a_cut(reg
         sim.fault("cut", sim.hosts[0], 100)
         sleep(30)
         assert [sim.call(run_once, "tuesday", at=host) for host in sim.hosts] == [None, None]
+
+
+def test_the_replicas_of_a_host_that_restarts_behind_a_cut_are_no_majority():
+    with Simulation(lambda cache: cache, 3, workers=3) as sim:
+        sleep(3)
+        sim.fault("crash", sim.hosts[2], 2)
+        sim.fault("cut", sim.hosts[2], 100)
+        sleep(40)
+        assert [sim.call(run_once, "monday", at=host) for host in sim.hosts] == [True, False, None]

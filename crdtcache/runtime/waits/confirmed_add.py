@@ -49,6 +49,7 @@ def reaches_all_regions(replica: Replica, reading: Reading) -> bool:
     """Whether members of each region are up, and more than half of all. At most one side of a split has both.
 
     A seed that never answered counts as a member that is down, or a restart in a partition would make a majority.
+    It does not tell how many members its host runs, so more than half of the hosts must be reached too.
     A member that has ended (M4) stands only for its host, so it does not count beside its successor.
     """
     up = replica.members.up()
@@ -59,13 +60,15 @@ def reaches_all_regions(replica: Replica, reading: Reading) -> bool:
         return False
     book = replica.links.directory.book
     known = {member.record.advertise for member in replica.members.known.values()}
-    seeds = [(address, each) for address, each in book.addresses.items() if each.seed and address not in book.gone]
+    left_out = {*book.gone, *book.second_ways()}
+    seeds = [(address, each) for address, each in book.addresses.items() if each.seed and address not in left_out]
     unmet = [address for address, each in seeds if not (each.own or each.origin or address in known)]
     cut_off = [member for member in down if not member.claim.ended]
-    counted = {(replica.profile.region, machine_of(replica.profile.advertise))}
-    counted.update(map(_host, [*up, *cut_off]))
-    dead_hosts = {_host(member) for member in down} - counted
-    return 1 + len(up) > len(cut_off) + len(dead_hosts) + len(unmet)
+    reached = {(replica.profile.region, machine_of(replica.profile.advertise)), *map(_host, up)}
+    lost = set(map(_host, down)) - reached
+    dead = lost - set(map(_host, cut_off))
+    unmet_hosts = set(map(machine_of, unmet)) - {machine for _, machine in reached}
+    return 1 + len(up) > len(cut_off) + len(dead) + len(unmet) and len(reached) > len(lost) + len(unmet_hosts)
 
 
 def _host(member: Member) -> tuple[str, str]:

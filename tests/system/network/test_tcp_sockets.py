@@ -284,6 +284,14 @@ def test_a_node_at_localhost_gets_ready_and_serves_clients_where_ipv6_is_off(nam
         socket.create_connection(("127.0.0.1", clients), 60).close()
 
 
+def test_addresses_of_an_unusable_family_are_no_hosts_that_an_election_lacks(names, ipv6_off):
+    names["localhost"] = ["::1", "127.0.0.1"]
+    own = f"localhost:{free_port()}"
+    with Node([own], listen=own, control=False) as node:
+        assert node.wait_ready(60)
+        assert node.add("job", 1, ttl=60, confirm="all", timeout=60)
+
+
 @needs_ipv6
 def test_a_node_that_listens_only_in_ipv4_advertises_no_ipv6_address():
     settings = {"secret": "Wd7nK2pXq9Lr4Tn8Vb3Yc6Hs", "control": False}
