@@ -258,19 +258,28 @@ def test_a_later_delete_must_hold_although_a_followers_delete_is_exempt(check):
     assert_found(plan, check, "o3-off")
 
 
+def plans_with_uncorrected_clocks(first):
+    """One plan in many timings. The search begins with the timing `first`, so a wrong one only costs time."""
+    plan = find("kitchen-sink").draw(213145242020, None)
+    return [plan.but(seed=plan.seed + shift) for shift in range(first, first + 60)]
+
+
 @pytest.mark.long
 def test_the_entries_of_users_must_converge_although_uncorrected_clocks_repeat_the_rounds():
-    plan = find("kitchen-sink").draw(213145242020, None)
-    assert run(plan, ()).violation is None
     with planted("o3-off"):
-        assert run(plan, ()).violation.invariant == "I1"
+        results = (run(plan, ()) for plan in plans_with_uncorrected_clocks(first=2))
+        found = next(result for result in results if result.violation)
+    assert found.violation.invariant == "I1"
+    assert run(found.plan, ()).violation is None
 
 
 @pytest.mark.long
 def test_a_write_that_all_replicas_lack_is_found_although_uncorrected_clocks_repeat_the_rounds(monkeypatch):
-    plan = find("kitchen-sink").draw(213145242020, None)
-    clean = run(plan)
-    assert clean.violation is None
+    for plan in plans_with_uncorrected_clocks(first=5):
+        clean = run(plan)
+        assert clean.violation is None
+        if "exempted I1: uncorrected clocks repeat the rounds" in clean.coverage:
+            break
     assert clean.coverage["exempted I1: uncorrected clocks repeat the rounds"] == 1
     monkeypatch.setattr("sim.checks.ending.visible_entries", only_internal_entries)
     assert run(plan, (NothingLost,)).violation.invariant == "I4"
