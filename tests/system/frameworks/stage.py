@@ -22,6 +22,10 @@ from tests.waiting import eventually
 
 TOP = Path(__file__).parents[3]
 LIMIT_S = 60
+# A process with lost changes gets its status 120 by a failing flush. Python shows that if it prints a warning later.
+_FAILED_FLUSH = re.compile(
+    r"Exception ignored in sys.unraisablehook.*\nTraceback.*\n(  .*\n)+OSError: the changes .* reached nobody\n"
+)
 
 
 class Host:
@@ -95,7 +99,7 @@ class Host:
         eventually(all_have)
         return found
 
-    def stop(self, how: signal.Signals = signal.SIGINT) -> float:
+    def stop(self, how: signal.Signals = signal.SIGINT, *, loses_changes: bool = False) -> float:
         """Ctrl-C, which every process of the group gets; seconds until all is over. It must have ended cleanly."""
         began = time.monotonic()
         if how == signal.SIGINT:
@@ -105,6 +109,7 @@ class Host:
         self.process.wait(LIMIT_S)
         took = time.monotonic() - began
         bad = re.compile("Traceback|Warning|Error|Exception|CRITICAL")
-        lines = self.said().splitlines()
+        said = _FAILED_FLUSH.sub("", self.said()) if loses_changes else self.said()
+        lines = said.splitlines()
         assert not [line for line in lines if bad.search(line) and not self._of_the_host.search(line)], self.said()
         return took

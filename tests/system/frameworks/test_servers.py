@@ -64,7 +64,9 @@ def test_it_ends_soon_where_no_peer_can_be_reached(command, workers, tmp_path):
         with unreachable as host, Host(command, folder=tmp_path) as alone:
             for each in (host, alone):
                 each.up().ask_all(workers, "1", "put", key="a", value="1")
-            took, took_alone = pool.map(lambda each: each.stop(signal.SIGTERM), (host, alone))
+            took, took_alone = pool.map(
+                lambda each: each.stop(signal.SIGTERM, loses_changes=each is host), (host, alone)
+            )
             assert took - took_alone < 5  # it waits for less than a second, and the timeout is ten
 
 
