@@ -15,6 +15,7 @@ from crdtcache.contrib._shared.first_use import FirstUse
 from crdtcache.contrib._shared.internals import Internals
 from crdtcache.contrib.bridge.__main__ import copy
 from crdtcache.contrib.bridge.django import Bridge
+from crdtcache.storage.backup.files import AnyDatabase
 from crdtcache.storage.change_log.change_log_file import ChangeLogFile
 from crdtcache.testing import LocalCluster
 from crdtcache.timeouts import TIMEOUTS
@@ -71,6 +72,7 @@ class Site:
             # A backup copies the values that are still on their way to the store.
             eventually(lambda: not any(self.nodes[0]._assembly.roles.overflow_store.waiting()))
         elif state == "failing disk":
+            monkeypatch.setattr(AnyDatabase, "save", ChangeLogFile.save)  # the copies of the tools are on another disk
             monkeypatch.setattr(ChangeLogFile, "save", fail)
             self.nodes[0]["unsaved"] = 1
             eventually(lambda: self.nodes[0].status()["disk"] == "failing")
@@ -100,6 +102,7 @@ class Site:
     def start_as_another_user(self) -> None:
         if os.getuid():
             pytest.skip("only root can start a process as another user")
+        self.settings["secret"] = "s" * 40  # without one, the nodes of two users refuse each other
         self.name = "service"
         self.address = f"127.0.0.1:{free_port()}"
         self.folder = self.top / self.name
