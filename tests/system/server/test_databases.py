@@ -35,7 +35,7 @@ def test_python_opens_a_database_as_a_namespace(name):
 def test_keepttl_keeps_the_deadline_of_a_sliding_entry(condition):
     with door() as (cache, port), Peer(port) as client:
         carts = cache.namespace("cart", ttl="10h", sliding=True)
-        carts.set("ada", "tea", expires_at=time.time() + 3_600)
+        carts.set("ada", "tea", expires_at=int(time.time()) + 3_600)  # a fraction of a ms would be rounded up
         client.ask("SET", "cart:ada", "coffee", "KEEPTTL", *condition)
         assert carts.get("ada") == "coffee"
         assert carts.ttl("ada") <= 3_600
