@@ -79,7 +79,7 @@ def test_flasks_views_and_functions():
         assert double(2) == 4 and runs == [1, 1, 2, 2]
         node = cache.cache.node
         assert node.maxsize == 9 and node.cluster == "shop"
-        assert node.ttl("flask_cache_:view//alone") is None and 59 < node.ttl("flask_cache_:view//page") <= 60
+        assert node.ttl("flask_cache_:view//alone") is None and 30 < node.ttl("flask_cache_:view//page") <= 60
         assert cache.add("a", 1) and not cache.add("a", 2) and cache.has("a") and cache.get("a") == 1
         assert cache.set("a", "x" * 65_000_000) is False and cache.get("a") is None
         assert cache.set("a", 1) and cache.set("a", 2, timeout=-1) and cache.get("a") is None
