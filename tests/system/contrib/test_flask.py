@@ -29,6 +29,8 @@ def test_an_evicted_value_is_fetched_for_flask():
 
 def test_flasks_views_and_functions():
     script("""
+    import time
+    began = time.monotonic()
     from importlib.metadata import version
     from flask import Flask, abort, jsonify
     from flask_caching import Cache
@@ -79,7 +81,8 @@ def test_flasks_views_and_functions():
         assert double(2) == 4 and runs == [1, 1, 2, 2]
         node = cache.cache.node
         assert node.maxsize == 9 and node.cluster == "shop"
-        assert node.ttl("flask_cache_:view//alone") is None and 30 < node.ttl("flask_cache_:view//page") <= 60
+        assert node.ttl("flask_cache_:view//alone") is None
+        assert 60 >= node.ttl("flask_cache_:view//page") > 59 - (time.monotonic() - began)
         assert cache.add("a", 1) and not cache.add("a", 2) and cache.has("a") and cache.get("a") == 1
         assert cache.set("a", "x" * 65_000_000) is False and cache.get("a") is None
         assert cache.set("a", 1) and cache.set("a", 2, timeout=-1) and cache.get("a") is None

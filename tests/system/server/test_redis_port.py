@@ -69,20 +69,22 @@ class TestValues:
         assert not decoded
 
     def test_what_redis_clients_wrote_is_text_if_it_is_utf8(self):
+        began = time.monotonic()
         with door() as (cache, port), Peer(port) as client:
             client.ask("SET", "name", "Grüße")
             client.ask("SET", "raw", b"\xff\x00")
             client.ask("SET", b"\xfe", "x", "EX", 100)
             client.ask("INCRBY", "visits", 3)
             assert dict(cache) == {"name": "Grüße", "raw": b"\xff\x00", b"\xfe": "x", "visits": 3}
-            assert 60 < cache.ttl(b"\xfe") <= 100
+            assert 100 >= cache.ttl(b"\xfe") >= 99 - (time.monotonic() - began)
 
     def test_digits_in_bytes_are_a_number_for_redis_clients(self):
+        began = time.monotonic()
         with door() as (cache, port), Peer(port) as client:
             cache.set("n", b"12", ttl=100)
             assert client.ask("INCR", "n") == 13
             assert cache["n"] == 13
-            assert 60 < cache.ttl("n") <= 100
+            assert 100 >= cache.ttl("n") >= 99 - (time.monotonic() - began)
 
     def test_a_pipeline_may_add_more_than_64_bits_in_all(self):
         least, most = -(2**63), 2**63 - 1
