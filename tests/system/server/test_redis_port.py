@@ -8,6 +8,7 @@ import socket
 import struct
 import subprocess
 import sys
+import threading
 import time
 import tracemalloc
 from collections import Counter, namedtuple
@@ -20,6 +21,7 @@ import redis
 
 from crdtcache import ConfigError, Node, register
 from crdtcache.config.ports import read_redis
+from crdtcache.server.redis.listener import RedisPort
 from crdtcache.testing import FakeClock, LocalCluster
 from tests.ports import free_port
 from tests.system.server.support import Peer, door, encoded, hear
@@ -638,13 +640,21 @@ class TestSafety:
             with Peer(port) as plain:
                 assert plain.ask("AUTH", "hush") != b"OK"
 
-    def test_a_probe_that_resets_its_connection_ends_no_other_one(self, tmp_path):
+    def test_a_probe_that_resets_its_connection_ends_no_other_one(self, tmp_path, monkeypatch):
+        probing = threading.Lock()
+        admits = RedisPort._admits
+
+        def admits_after_the_reset(*args):
+            with probing:  # after a reset within `wrap_socket`, Python warns of the socket that it frees
+                return admits(*args)
+
+        monkeypatch.setattr(RedisPort, "_admits", admits_after_the_reset)
         own = Authority(tmp_path).issue("localhost")
         with door(resp=f"rediss://:hush@127.0.0.1:0?cert={own.cert}&key={own.key}") as (node, port):
             client = redis.Redis(port=port, password="hush", ssl=True, ssl_cert_reqs="none")
             assert client.ping()
             for _ in range(20):
-                with node._assembly.state.lock, socket.create_connection(("127.0.0.1", port)) as probe:
+                with probing, socket.create_connection(("127.0.0.1", port)) as probe:
                     probe.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
             assert client.ping()
             client.close()
