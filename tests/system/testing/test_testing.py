@@ -13,6 +13,8 @@ import pytest
 import trio
 
 from crdtcache import Node, WouldBlock
+from crdtcache.admin import node_conditions
+from crdtcache.node import assembly_of
 from crdtcache.testing import FakeClock, LocalCluster
 from tests.waiting import eventually
 
@@ -259,3 +261,18 @@ def test_the_dials_into_a_cut_leave_a_larger_cluster_time_for_its_work():
         cluster.heal()
         assert cluster.converged(30)
         assert [node["hits"] for node in cluster] == [6] * 6
+
+
+def test_the_end_of_a_cut_is_noted_by_the_moved_clock_and_without_a_lookup(monkeypatch):
+    """Results with `source_lag` end some time after that moment, so they would outlast a `tick`."""
+    monkeypatch.setattr(node_conditions, "now", lambda: 0.0)  # no real second passes
+    with LocalCluster(2, regions=["eu", "us"]) as cluster:
+        reviews = assembly_of(cluster[0]).state.replica.partitions
+
+        def after_a_tick(holds):
+            return lambda: cluster.clock.tick(2) or holds()
+
+        cluster.cut("eu", "us")
+        eventually(after_a_tick(reviews.lacks_writes))
+        cluster.heal()
+        eventually(after_a_tick(lambda: not reviews.lacks_writes()))
