@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from crdtcache import Node
+from crdtcache import ConfigError, Node, connect
 from tests.extras import missing
 from tests.system.contrib.support import script
 
@@ -31,8 +31,14 @@ def test_green_threads_of_eventlet_miss_at_the_same_time():
         assert script(code) == "780\n"
 
 
-@pytest.mark.parametrize("has_threads", [0, 1])
-def test_uwsgi_without_threads_is_told_its_option(monkeypatch, caplog, has_threads):
-    monkeypatch.setitem(sys.modules, "uwsgi", SimpleNamespace(masterpid=lambda: 0, opt={}, has_threads=has_threads))
-    with Node(listen=None):
-        assert ("--enable-threads" in caplog.text) == (not has_threads)
+@pytest.mark.parametrize("worker_id", [0, 1], ids=["master", "worker"])
+def test_uwsgi_without_threads_is_refused_and_told_its_option(monkeypatch, worker_id):
+    uwsgi = SimpleNamespace(masterpid=lambda: 0, worker_id=lambda: worker_id, opt={}, has_threads=0)
+    monkeypatch.setitem(sys.modules, "uwsgi", uwsgi)
+    with pytest.raises(ConfigError, match="--enable-threads"):
+        connect()
+    with pytest.raises(ConfigError, match="--enable-threads"):
+        Node(listen=None).start()
+    uwsgi.has_threads = 1
+    with Node(listen=None) as node:
+        assert node.running
