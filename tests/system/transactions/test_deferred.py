@@ -132,6 +132,20 @@ def test_a_load_on_another_node_that_began_before_the_commit_does_not_stay(monke
         assert here.get("row") == there.get("row") != "old"
 
 
+def test_the_second_check_of_a_save_does_not_fail_on_a_follower_that_has_closed(monkeypatch, caplog):
+    rechecks = []
+    monkeypatch.setattr("crdtcache.loading.transactions.after_commit.later", rechecks.append)
+    with Node(listen="127.0.0.1:0") as upstream:
+        with Node(upstream.status()["address"], follow=True) as job:
+            assert job.wait_ready(60)
+            job.writes("row")(lambda: "new")()
+            job.clear(local=True)  # it then looks as if another save had won
+        caplog.clear()
+        (recheck,) = rechecks
+        recheck()
+        assert (upstream.get("row"), caplog.messages) == ("new", [])
+
+
 @pytest.mark.parametrize("apart_ms", [0, 1])
 def test_of_two_saves_that_overlap_on_two_nodes_the_earlier_row_does_not_stay(monkeypatch, apart_ms):
     rechecks = []
