@@ -55,6 +55,8 @@ class Redis:
             return former
         is_lock = set_condition == "NX" and len(lifetime_or_keep) == 2
         self._put(key, text, self._expiry(lifetime_or_keep, old), pinned=is_lock)
+        if set_condition:
+            self._world.date_back(Slot(key), old)
         return former if with_get else "OK"
 
     def setnx(self, key, text):
