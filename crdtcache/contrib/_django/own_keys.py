@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from os.path import commonprefix
+from itertools import takewhile
 
 from crdtcache import ConfigError
 
@@ -26,7 +26,7 @@ class AliasKeys:
         #: How the keys of `version` begin.
         self.beginning = self._beginning_of(version)
         #: How the keys of all versions begin.
-        self.stem = commonprefix([self._beginning_of(1), self._beginning_of(2)])  # noqa: RUF071 - no paths
+        self.stem = _common_beginning([self._beginning_of(1), self._beginning_of(2)])
         if not self.beginning:
             raise ConfigError(
                 "clear() cannot tell the keys of this alias from others, because its KEY_FUNCTION gives them no common "
@@ -34,7 +34,7 @@ class AliasKeys:
             )
 
     def _beginning_of(self, version: int) -> str:
-        return commonprefix([self._make_key(key, version) for key in _PROBES])  # noqa: RUF071 - no paths
+        return _common_beginning([self._make_key(key, version) for key in _PROBES])
 
     def owns(self, key: str) -> bool:
         """Whether `key`, which begins with `stem`, is the alias's key for any version."""
@@ -46,3 +46,8 @@ class AliasKeys:
             return False
         number = re.match(r"-?[0-9]{1,20}", key[len(self.stem) :])
         return number is not None and key.startswith(self._beginning_of(int(number[0])))
+
+
+def _common_beginning(keys: list[str]) -> str:
+    alike = takewhile(lambda letters: len({*letters}) == 1, zip(*keys, strict=False))
+    return keys[0][: len([*alike])]
