@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from contextlib import nullcontext
 from fnmatch import fnmatchcase
 from math import inf
 
@@ -54,7 +55,8 @@ class Redis:
         if set_condition == ("NX" if old else "XX"):
             return former
         is_lock = set_condition == "NX" and len(lifetime_or_keep) == 2
-        self._put(key, text, self._expiry(lifetime_or_keep, old), pinned=is_lock)
+        with self._world.without_lag() if set_condition == "NX" else nullcontext():
+            self._put(key, text, self._expiry(lifetime_or_keep, old), pinned=is_lock)
         if set_condition:
             self._world.date_back(Slot(key), old)
         return former if with_get else "OK"
