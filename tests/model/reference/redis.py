@@ -91,7 +91,7 @@ class Redis:
         return len(self._rewrite(key, lambda old: old[:start].ljust(start, "\0") + word + old[start + len(word) :]))
 
     def incrby(self, key, delta):
-        if (entry := self._cache._present(key)) and entry.tags and not self._find(key):
+        if (entry := self._cache._present(key)) and (entry.tags or entry.of_function) and not self._find(key):
             del self._world.state.entries[Slot(key)]  # without the value, the node cannot check its tags
         try:
             return self._cache.incr(key, delta)
