@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from crdtcache.core.entry import EXPIRES
 from crdtcache.native import extension
 from tests.system.followers.support import Worker, eventually
 
@@ -169,6 +170,17 @@ def test_the_replica_extends_each_kind_of_entry(processes, space, key, write):
     written = worker("traffic()[1]")
     assert worker(f"[bool({space}.fetch({key})), confirm(), traffic()[1]]") == [True, None, written]
     assert 1_800 < peer(f"{space}.ttl({key})") <= 1_860
+
+
+@pytest.mark.parametrize("store", ["setdefault", "get_or_set"])
+def test_a_worker_extends_the_guard_of_a_regional_value_that_it_loads(processes, store):
+    replica, worker, _ = processes
+    space = "cache.namespace('codes', regional=True)"
+    guard = f"cache._state.table.entries['codes:{store}']"
+    assert replica(f"{space}.set({store!r}, 1, ttl=600) and {space}.touch({store!r}, 0.001) and confirm()") is None
+    eventually(lambda: not replica(f"{store!r} in {space}"))
+    assert worker(f"[{space}.{store}({store!r}, 2, ttl='1d'), confirm()]") == [2, None]
+    assert replica(f"{guard}[{EXPIRES}] / 1_000 - time.time()") > 86_400
 
 
 def test_wait_replicated_covers_an_extension(processes):
