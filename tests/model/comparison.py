@@ -130,6 +130,8 @@ class Comparison:
     def _in_product(self, call: Call) -> Outcome:
         product, set_up = self.product(call.client, is_async=call.is_async), self._set_up
         refreshes = assembly_of(product.node).flights.background
+        if call.meanwhile:
+            self.product(call.meanwhile.client)  # `writes` only deletes if a reader is defined while it runs
 
         def interfere(other: Call) -> None:
             time.sleep(0.002)  # two nodes' writes in one millisecond are simultaneous, which the model leaves out
