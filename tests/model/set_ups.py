@@ -117,8 +117,10 @@ class SetUp:
         self._hours += 1
         if self._hours % 2:
             self._exchange()
-        for node in self.replicas:
-            node.check_expiry()  # or `len` would count expired entries until the next sweep
+        # Until the next sweep, `len` would count expired entries. A follower would serve a result whose part has
+        # expired until its next keepalives, which these set-ups have turned off.
+        for node in self.nodes:
+            node.check_expiry()
 
     def restart(self) -> None:
         self.turn_to(None)
