@@ -1,6 +1,7 @@
 """Which responses wait for the other host of the region, which answers 300 ms late."""
 
 import asyncio
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
@@ -211,3 +212,21 @@ def test_a_request_makes_one_roll_call_and_a_job_none():
         began = sim.now
         sim.call(refresh_three)
         assert sim.now - began < 0.02
+
+
+@in_both_roles
+def test_a_post_does_not_wait_again_for_what_others_write_during_its_wait(mode):
+    """The body of each Flask response is an iterator, so the middleware looks for new writes at each end of it."""
+
+    def post(site):
+        def app(*_):
+            site.cache["order"] = 1
+            return iter([b"thanks"])
+
+        began = time.monotonic()
+        assert [*CrdtCacheWSGI(app, site.cache)({"REQUEST_METHOD": "POST"}, None)] == [b"thanks"]
+        return round((time.monotonic() - began) / LATE_S, 1)
+
+    with beside_a_late_host(mode) as sim:
+        sim.request(Library.serve, lambda site: (sleep(LATE_S / 2), site.cache.set("other", 1)), at=sim.hosts[0])
+        assert sim.call(post) == 1
