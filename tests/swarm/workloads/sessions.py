@@ -72,11 +72,16 @@ def _ttl(visit, promises):
 
 def _of_a_hit(visit, source, own, promises):
     for save in answered(own, "save"):
-        if save.result and promises.must_see(visit, save):
+        if save.result and promises.must_see(visit, save) and not _may_be_dropped(save, own):
             yield Check("the next request sees a save", not promises.is_later(save, source), (source, save, visit))
     last = max((call for call in own if call.began < visit.began), key=lambda call: call.ended)
     if visit.began - last.ended > _ttl(visit, promises) * 31 / 30 + 1 + 2 * promises.clock_error(visit.ended):
         yield Check("an idle session ends", False, (last, visit))
+
+
+def _may_be_dropped(save, own):
+    """Flask-Session does not report a save that came after a log-out, which may still be on its way to the reader."""
+    return save.entry_point == "flask" and any(log_out.began <= save.ended for log_out in named(own, "log_out"))
 
 
 def _is_final(log_out, log_in, promises):
