@@ -133,7 +133,13 @@ class Comparison:
         if call.meanwhile:
             self.product(call.meanwhile.client)  # `writes` only deletes if a reader is defined while it runs
 
+        def replicate_before_eviction(step: Call) -> None:
+            """Otherwise another region may get a write without its value, for which a quick function does not wait."""
+            if step.method == "evict" or step.options.get("local"):
+                set_up.turn_to(None)
+
         def interfere(other: Call) -> None:
+            replicate_before_eviction(other)
             time.sleep(0.002)  # two nodes' writes in one millisecond are simultaneous, which the model leaves out
             set_up.turn_to(self.product(other.client).node)
             other.on(self.product(other.client))
@@ -156,6 +162,7 @@ class Comparison:
             finally:
                 eventually(refreshes.is_idle)
 
+        replicate_before_eviction(call)
         set_up.turn_to(set_up.redis_node if call.way == "redis" else product.node)
         run = (lambda: self._loop.run(in_loop())) if call.is_async else in_thread
         return _outcome(product, call, run, in_another_thread)
