@@ -46,7 +46,7 @@ class Shop:
 
 
 @pytest.mark.sampled
-@pytest.mark.parametrize(("sharing", "is_shared"), [(False, False), ("process", True), ("process", False)])
+@pytest.mark.parametrize(("sharing", "is_shared"), [("process", True), (False, False), ("process", False)])
 def test_a_second_save_by_the_first_request_is_no_use_on_any_host(sharing, is_shared):
     shared_memory = is_shared and native.extension is not None
     with Simulation(Shop, 2, maxsize=40, one_copy_per_host=sharing, shared_memory=shared_memory) as sim:

@@ -27,11 +27,15 @@ def note_new(key: str) -> None:
     assign(_latest, _NewSession(key, request_scope.current()))
 
 
+def is_new(key: str) -> bool:
+    """Whether the caller's request has begun the session `key`."""
+    return _latest.get() == (key, request_scope.current())
+
+
 def is_saved_by_its_first_request(key: str) -> bool:
-    """Whether the caller's request has begun the session that it now saves. Outside a request, only one save counts."""
-    latest = _latest.get()
-    if latest != (key, request := request_scope.current()):
+    """`is_new`, for a session that the caller has just saved. Outside a request, only one save counts."""
+    if not is_new(key):
         return False
-    if request is None:
+    if request_scope.current() is None:
         assign(_latest, None)
     return True
