@@ -20,20 +20,22 @@ app = FastAPI(lifespan=lifespan(cache))
 changes = Counter("changes", "Changes of prices")
 REGISTRY.register(NodeCollector(cache))
 Database = Annotated[Session, Depends(get_session)]
+remembered = {}  # no other process can invalidate it
+
+
+@cache.cached(ttl="1h", key="price:{item}", ignore=["session"])
+def load(item: int, session: Session) -> Item:
+    return session.get(Item, item)
 
 
 @app.get("/prices/{item}")
-@cache.cached(ttl="1h", key="price:{item}", ignore=["session"])
 def show(item: int, session: Database) -> Item:
-    return session.get(Item, item)
+    return load(item, session)
 
 
 @app.get("/careless/{item}")
 def show_carelessly(item: int, session: Database) -> Price:
-    if (price := cache.get(f"price:{item}")) is None:
-        price = session.get(Item, item).price
-        cache.set(f"price:{item}", price)
-    return Price(price=price)
+    return Price(price=remembered.setdefault(item, load(item, session).price))
 
 
 @app.put("/prices/{item}")
@@ -44,5 +46,6 @@ def change(item: int, new: Price, session: Database):
     row.price = new.price
     session.commit()
     changes.inc()
+    remembered.pop(item, None)
     cache.delete(f"price:{item}")
     cache.wait_replicated()

@@ -30,7 +30,7 @@ class Prices(TestCase):
         app.dependency_overrides[get_session] = get_test_session
         self.addCleanup(app.dependency_overrides.clear)
 
-    def test_1_a_get_and_a_later_set_fail(self):
+    def test_1_a_dict_in_each_process_fails(self):
         assert_that_the_careless_view_fails("api_of_prices.main:app", fill)
 
     def test_2_an_ordinary_test(self):

@@ -21,7 +21,7 @@ def fill():
 
 
 class Prices(TestCase):
-    def test_1_a_get_and_a_later_set_fail(self):
+    def test_1_a_dict_in_each_process_fails(self):
         assert_that_the_careless_view_fails("flask_of_prices.web:create_app()", fill)
 
     def test_2_an_ordinary_test(self):

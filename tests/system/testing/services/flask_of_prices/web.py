@@ -7,6 +7,7 @@ from flask_of_prices.tables import Item, Session
 
 cache = Cache()
 views = Blueprint("prices", __name__)
+remembered = {}  # no other process can invalidate it
 
 
 def query(item):
@@ -16,15 +17,12 @@ def query(item):
 
 @views.get("/prices/<int:item>")
 def show(item):
-    return cache.cache.node.get_or_set(f"price:{item}", lambda: query(item))
+    return cache.cache.node.get_or_set(f"flask_cache_:price:{item}", lambda: query(item))
 
 
 @views.get("/careless/<int:item>")
 def show_carelessly(item):
-    if (price := cache.cache.node.get(f"price:{item}")) is None:
-        price = query(item)
-        cache.cache.node.set(f"price:{item}", price)
-    return price
+    return remembered.setdefault(item, show(item))
 
 
 @views.put("/prices/<int:item>")
@@ -32,6 +30,7 @@ def show_carelessly(item):
 def change(item):
     with Session.begin() as session:
         session.get(Item, item).price = request.json["price"]
+    remembered.pop(item, None)
     cache.delete(f"price:{item}")
     return {}
 
