@@ -37,11 +37,9 @@ def run(*arguments):
 def test_only_a_get_makes_no_query(site, options):
     needed(site), needed("aiosqlite")
     report, log = run("-m", "tests.system.transactions.sites", site, *options.split())
-    cannot_query = [] if "followed" in options else [name for name in report if name.endswith("/async")]
     for name, outcome in report.items():
-        is_cached = name.startswith("GET") or name in cannot_query
-        assert outcome == ([CACHED, False] if is_cached else [CURRENT, True]), name
-    assert log.count("attach() has returned cached values") == bool(cannot_query)
+        assert outcome == ([CACHED, False] if name.startswith("GET") else [CURRENT, True]), name
+    assert "attach() has returned cached values" not in log
 
 
 @pytest.fixture(autouse=True)
