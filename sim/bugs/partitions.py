@@ -6,6 +6,7 @@ from typing import Any
 
 from crdtcache.core import timers
 from crdtcache.core.clock import MS, NEVER, Reading
+from crdtcache.core.entry import ORIGIN, STAMP, Entry, Key
 from crdtcache.core.gc import tombstones
 from crdtcache.core.gc.absent_members import Absences
 from crdtcache.core.map.forgotten_horizon import Horizon
@@ -61,7 +62,12 @@ def f5_horizon_not_saved() -> list[Patch]:
 @bug("deploy-in-a-cut")
 def f5_horizon_only_since_the_start() -> list[Patch]:
     """F5: a process that starts during a partition refuses no write from before its start."""
-    return [Patch(Absences, "widen_horizon", _nothing)]
+    refuses = Horizon.refuses
+
+    def broken(self: Horizon, key: Key, entry: Entry) -> bool:
+        return not self.once_covered.get(entry[ORIGIN], 0) < entry[STAMP] <= self.since and refuses(self, key, entry)
+
+    return [Patch(Absences, "widen_horizon", _nothing), Patch(Horizon, "refuses", broken)]
 
 
 @bug("split-writers")
