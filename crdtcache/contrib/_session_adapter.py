@@ -3,7 +3,7 @@
 What a `set` means depends on the lookup before it (`_shared.session_lookups`):
 
     after a hit, unchanged        an extension, which mostly writes nothing, and loses to any other change
-    after a hit, changed or new   a save, which never creates the session
+    after a hit, changed          a save, which never creates the session
     after a miss of `cached_db`   a load of the session's row, which loses to a log-out
     otherwise                     a log-in
 
@@ -21,7 +21,7 @@ from typing import Any, Final, TypeVar
 from crdtcache import ValueTooLarge
 from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.contrib._shared.final_sessions import ATTEMPTS, Either, FinalSessions, interrupted
-from crdtcache.contrib._shared.new_sessions import is_new, note_new
+from crdtcache.contrib._shared.new_sessions import note_new
 from crdtcache.contrib._shared.outages import strictly
 from crdtcache.contrib._shared.request_writes import wait_at_once
 from crdtcache.contrib._shared.session_lookups import lookup_before, note_absence, note_hit, note_load, note_save
@@ -109,9 +109,9 @@ class SessionAdapter(Adapter):
             return bool((yield from self._end_sessions([key]))) or not if_present
         internals = self._first_use.internals
         lookup = lookup_before(self._first_use, key, session)
-        # A replica may make an extension later, and it would then count as the return of a new session's user.
-        if lookup is not None and not is_new(key) and lookup.is_unchanged(session):
+        if lookup is not None and lookup.is_unchanged(session):
             yield (extension := self._decided(key, partial(internals.extend_session, key, ttl)))
+            internals.note_session_saved(key)
             return extension.result
         try:
             if lookup is not None and lookup.began and not if_present:
