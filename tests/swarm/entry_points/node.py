@@ -8,10 +8,14 @@ from contextlib import closing, nullcontext, suppress
 
 from crdtcache import LockError, LockNotOwnedError, NoAnswer
 from crdtcache.contrib.sessions import SessionEnded
-from crdtcache.process import noted_misses
 from tests.swarm import web
 from tests.swarm.entry_points import tables
 from tests.swarm.entry_points.holding import Held
+
+try:
+    from crdtcache.process import noted_misses
+except ImportError:  # `--tree` has named an earlier release
+    noted_misses = None
 
 WRITES = ("one", "many", "region", "all")
 READS = ("one", "one", "plain", "plain-many")
@@ -160,7 +164,7 @@ def log_out(service, user, everywhere):
 
 def _fill(service, key, takes):
     """`get`, a query and `set`. Without the middleware, the handler stands for a task of Celery."""
-    with nullcontext() if noted_misses.current() is not None else closing(_Task()):
+    with nullcontext() if not noted_misses or noted_misses.current() is not None else closing(_Task()):
         if (row := service.node.fetch(f"filled:{key}")) is None:
             row = service.query(key, takes)
             service.node.set(f"filled:{key}", row, "1h")
