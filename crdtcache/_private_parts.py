@@ -5,8 +5,6 @@ So code asks here first. If the part is missing, that code takes its safe way: a
 `docs/platforms.md` lists the parts.
 """
 
-from __future__ import annotations
-
 import functools
 import logging
 from dataclasses import dataclass

@@ -8,8 +8,6 @@ A copy of the context shares that mapping, and so keeps it alive. Later Pythons 
 The extension switches the collector off for the call instead, which takes a third of the time.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -22,26 +20,24 @@ T = TypeVar("T")
 
 if TYPE_CHECKING or (sys.version_info < (3, 12) and extension is None):
 
-    def assign(variable: ContextVar[T], value: T, /) -> Token[T]:
+    def assign[T](variable: ContextVar[T], value: T, /) -> Token[T]:
         """Give `variable` this value in the caller's context. Returns the token for `restore`."""
         Context()
         _kept = copy_context()
         return variable.set(value)
 
-    def restore(variable: ContextVar[T], token: Token[T], /) -> None:
+    def restore[T](variable: ContextVar[T], token: Token[T], /) -> None:
         """Give `variable` the value that it had before the `assign` that returned `token`."""
         Context()
         _kept = copy_context()
         variable.reset(token)
 
-elif sys.version_info < (3, 12):
-    assign, restore = extension.set_variable, extension.reset_variable
 else:
     assign, restore = ContextVar.set, ContextVar.reset
 
 
 @contextmanager
-def assigned(variable: ContextVar[T], value: T) -> Iterator[None]:
+def assigned[T](variable: ContextVar[T], value: T) -> Iterator[None]:
     """Give `variable`, which needs a default, this value inside the `with`.
 
     A signal handler can raise between a call and the `try` after it. So the value changes only inside the `try`.

@@ -4,8 +4,6 @@ Each docstring says when the error is raised, what has changed, and what to do. 
 name, and the limit. A bug of the package itself raises `AssertionError`, never one of these.
 """
 
-from __future__ import annotations
-
 __all__ = [
     "ArgumentTypeError",
     "ConfigError",

@@ -4,8 +4,6 @@ A pickle of a `Replicated` from 0.9.0 says "crdtcache.cache.cluster_view". That 
 gives a stand-in with the public names of the package.
 """
 
-from __future__ import annotations
-
 import sys
 from importlib.machinery import ModuleSpec
 from types import ModuleType

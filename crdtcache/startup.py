@@ -7,8 +7,6 @@ Decision: equal calls in a process return one node. Programs call a function of 
 each request. With a node for each call, a process would hold several copies, and not read its own writes.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from collections.abc import Mapping

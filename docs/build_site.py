@@ -5,8 +5,6 @@ and linked source files become pages, too. The reference is made from the docstr
 reference.toml.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import posixpath

@@ -3,8 +3,6 @@
 A module is imported only when its short name is used. The simulator itself uses the full paths.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 from importlib import import_module

@@ -1,7 +1,5 @@
 """Packages and programs that `.ci/run` installs. Without them a test is skipped, or fails if `.ci/run` runs it."""
 
-from __future__ import annotations
-
 import importlib
 import os
 import re

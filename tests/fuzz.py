@@ -7,8 +7,6 @@ failure prints the smallest example that hypothesis found, and ends the search o
 A single example that takes more than `_HANG_S` of CPU is a failure, and so is a process above `_MOST_BYTES`.
 """
 
-from __future__ import annotations
-
 import argparse
 import resource
 import signal

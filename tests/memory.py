@@ -19,8 +19,6 @@ because that wait may be for another thread. The timeout is then measured on thi
 Followers, ports and the control socket need sockets. Their tests use `LocalCluster`, and are in `tests/system/`.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 import time

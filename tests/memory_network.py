@@ -1,7 +1,5 @@
 """A network in memory for the nodes of one trio run. It delays bytes by the clock of that run, and can be cut."""
 
-from __future__ import annotations
-
 import itertools
 import math
 from collections import deque

@@ -10,8 +10,6 @@ Decision: a driver of our own. The tools on PyPI try all mutants of a file in or
 thousands, and simulated runs beside the tests.
 """
 
-from __future__ import annotations
-
 import argparse
 import ast
 import builtins

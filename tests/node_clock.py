@@ -1,7 +1,5 @@
 """The clock of the tests of nodes: the package's own, from a moment that tests may name."""
 
-from __future__ import annotations
-
 from crdtcache import testing
 
 __all__ = ["START_MS", "FakeClock"]

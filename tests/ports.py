@@ -4,8 +4,6 @@ A port that the system has picked for `bind(0)` goes back to its pool, and a tes
 These lie below that pool, and each process has a block of its own.
 """
 
-from __future__ import annotations
-
 import atexit
 import itertools
 import random

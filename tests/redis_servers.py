@@ -1,7 +1,5 @@
 """Real Redis servers for tests. `REDIS_SERVER=/path/to/valkey-server` runs the same tests on another program."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """Makes a replica that runs in its own threads stop answering, while its other calls go on."""
 
-from __future__ import annotations
-
 import threading
 
 from tests.waiting import LIMIT_S

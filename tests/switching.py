@@ -1,7 +1,5 @@
 """Reads the thread switch interval beside running nodes, which shorten it while they move frames."""
 
-from __future__ import annotations
-
 import sys
 
 from tests.waiting import eventually

@@ -1,7 +1,5 @@
 """The two implementations of the table, for tests that run on both."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

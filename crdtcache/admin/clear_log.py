@@ -1,7 +1,5 @@
 """Logs who has cleared the whole cache. That ends every session, and would otherwise leave no trace but 0 keys."""
 
-from __future__ import annotations
-
 import logging
 from math import inf
 

@@ -1,7 +1,5 @@
 """`Node.inspect`: the sentence that explains why a key is here, or is missing."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from crdtcache.core.clock import stamp_ms

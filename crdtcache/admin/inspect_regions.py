@@ -1,7 +1,5 @@
 """`crdtcache inspect`: asks the other regions for their version of a key, and compares each with the one here."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from crdtcache.admin.inspect_key import written_text

@@ -1,7 +1,5 @@
 """`Node.inspect`: collects what a node knows about one key. `inspect_key` puts it into words."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from crdtcache.admin.inspect_key import sentence

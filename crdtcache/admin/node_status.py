@@ -1,7 +1,5 @@
 """`Node.status`: the state of a node's components in one dict of JSON types."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

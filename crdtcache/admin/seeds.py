@@ -1,7 +1,5 @@
 """What has become of each host that the URL names, as the address book of a replica knows it."""
 
-from __future__ import annotations
-
 from functools import lru_cache
 
 from crdtcache.config.addresses import Address, parse_peers

@@ -4,8 +4,6 @@ A deploy looks like some of them for a while: two replicas run on one host, and 
 count only when they have lasted longer than a deploy does.
 """
 
-from __future__ import annotations
-
 import socket
 import time
 from collections.abc import Iterator

@@ -7,8 +7,6 @@ Decision: a command names such keys, and acts only on the key that it was given.
 in shop 1, and the node that answers often knows nothing of the framework's settings.
 """
 
-from __future__ import annotations
-
 import re
 from itertools import chain, islice
 from typing import Any, Final

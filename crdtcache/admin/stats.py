@@ -1,7 +1,5 @@
 """`Node.stats`: the counts of a node's components in one dict."""
 
-from __future__ import annotations
-
 from crdtcache.cache.state.node_state import NodeState
 from crdtcache.core.stats import REPLICA_STATS
 from crdtcache.loading.loader_api import LoaderApi

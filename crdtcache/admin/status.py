@@ -4,8 +4,6 @@ Decision: these functions get what the replica reports under the lock, and chang
 break it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from html import escape
 from typing import TYPE_CHECKING, Any, NamedTuple

@@ -5,8 +5,6 @@ election in the region (`runtime.waits.confirmed_add`). It takes no pin unless i
 plain fill. In an outage it stores nothing, and raises nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from datetime import datetime
 from functools import partial

@@ -1,7 +1,5 @@
 """One counter of a cache as an object, for code that counts the same thing again and again."""
 
-from __future__ import annotations
-
 import threading
 from typing import Any, Protocol
 

@@ -1,7 +1,5 @@
 """Patterns such as `user:*`, as Redis reads them, for keys and channels."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from functools import lru_cache

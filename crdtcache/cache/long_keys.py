@@ -13,8 +13,6 @@ is keyed with a seed of the cluster, or a visitor could write a text that has th
 The seed comes from the first secret. While the secret is changed, a delete removes the short key of each secret.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from bisect import bisect_left

@@ -6,8 +6,6 @@ older removals too, it is dated back to the entry that it replaces, so that each
 Decision: it is not always dated back that far. A load that began before it would then replace it.
 """
 
-from __future__ import annotations
-
 from crdtcache.cache.state.node_state import NodeState
 from crdtcache.core.clock import STEP, Reading
 from crdtcache.core.entry import AS_OF, STAMP, Key, Value, Version

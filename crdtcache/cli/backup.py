@@ -1,7 +1,5 @@
 """`crdtcache backup` and `crdtcache restore`: their folders, their progress bar and their report."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import shutil

@@ -7,8 +7,6 @@ Decision: the files of `recipes` go to stdout without the secret, and the URLs t
 committed, and are the same for all regions.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import re

@@ -4,8 +4,6 @@ Keys and values come from the visitors of a service, and names from other machin
 terminal or begin a line, so each line passes `harmless`.
 """
 
-from __future__ import annotations
-
 import io
 import json
 import os
@@ -155,7 +153,7 @@ def _aligned(table: Sequence[Sequence[str]]) -> Iterator[str]:
     widths = [max(map(len, column)) for column in zip(*table, strict=True)]
     yield ""
     for name, *cells in table:
-        yield "  ".join([name.ljust(widths[0]), *map(str.rjust, cells, widths[1:])])
+        yield "  ".join([name.ljust(widths[0]), *map(str.rjust, cells, widths[1:], strict=False)])
 
 
 def _usage_lines(title: str, nodes: Sequence[dict[str, Any]]) -> Iterator[str]:

@@ -4,8 +4,6 @@ This is their only copy: docs/deploying.md explains them, and tests/system/drill
 port 8000 with the probe at /readyz. None of them has the secret.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable, Mapping, Sequence

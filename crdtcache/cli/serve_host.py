@@ -4,8 +4,6 @@ While it restarts, the workers start a replica of their own (`cli.replica`), so 
 follows that one at first, and asks to succeed it. So the replica returns to the unit and settings of the command.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from math import inf
 from typing import Final

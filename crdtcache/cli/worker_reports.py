@@ -1,7 +1,5 @@
 """What a replica in a process of its own tells the workers of its host: its status, and the duties of one of them."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Mapping
 from typing import Any

@@ -4,8 +4,6 @@ Decision: this module knows no sockets. So the constructor of a node can refuse 
 line, before trio is imported or anything is opened.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import re
 import zlib

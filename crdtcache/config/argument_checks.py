@@ -10,8 +10,6 @@ and returns the value, or raises ValueError that says what to write.
 True
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Callable, Iterable

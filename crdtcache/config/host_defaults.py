@@ -5,8 +5,6 @@ a test in another. So in a worker of pytest-xdist, the name of the cluster ends 
 default port is another one. Processes that a test starts inherit both, and share the cache with it.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import re

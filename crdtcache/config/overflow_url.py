@@ -1,7 +1,5 @@
 """The URL of `overflow=`. It may hold a password, so no message quotes it."""
 
-from __future__ import annotations
-
 import re
 from importlib.util import find_spec
 from pathlib import Path

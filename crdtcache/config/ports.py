@@ -1,7 +1,5 @@
 """Where other programs may connect: `resp=` for Redis clients, `http=` for browsers, as an address or as a URL."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import NamedTuple
 from urllib.parse import SplitResult, parse_qsl, unquote, urlsplit

@@ -4,8 +4,6 @@ Decision: the word is explicit, and stands for the same settings wherever the UR
 `connect()` alone. A Django site and a script with one URL would then differ, and replace each other's replica.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

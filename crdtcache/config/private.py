@@ -10,8 +10,6 @@ Decision: only the nodes of `resolution` are private, such as those of `connect(
 is what its arguments say, so a test can still build a real cluster.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import sys

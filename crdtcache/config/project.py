@@ -3,8 +3,6 @@
 The name follows from the project's folder. So the workers of a server, a shell and a script of that project all meet.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 import sysconfig

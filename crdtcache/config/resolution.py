@@ -8,8 +8,6 @@ Decision: a value that loses, and a missing URL, are warnings and conditions, be
 variables. A set-up that can only split a service in production is an error.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence

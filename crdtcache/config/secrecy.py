@@ -3,8 +3,6 @@
 Sentry, pytest and debug pages show those variables, and do not know that a URL has a secret.
 """
 
-from __future__ import annotations
-
 import inspect
 import re
 import sys
@@ -33,7 +31,7 @@ class SecretText(Protocol):
         ...
 
 
-def revealed(value: T | SecretText) -> T | str:
+def revealed[T](value: T | SecretText) -> T | str:
     """The text of a `SecretText`, and any other value as it is."""
     return value.get_secret_value() if isinstance(value, SecretText) else value
 
@@ -56,7 +54,7 @@ def _has_mixed_case(word: str) -> bool:
     return min(sum(map(str.isupper, word)), sum(map(str.islower, word))) >= _LEAST_OF_EACH_CASE
 
 
-def hides_secrets(function: F) -> F:
+def hides_secrets[F: Callable[..., Any]](function: F) -> F:
     """Decorate a function that gets settings, so that its errors have no local variables.
 
     A `with` inside the function cannot do that, because a frame cannot be cleared while it runs.

@@ -1,7 +1,5 @@
 """The arguments that protect a cluster: `secret=`, its files and its strength, and `tls=`."""
 
-from __future__ import annotations
-
 import codecs
 import logging
 import os

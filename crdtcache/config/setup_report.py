@@ -1,7 +1,5 @@
 """Where the settings of a node have come from, and what seems wrong about them. `resolution` works that out."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextvars import ContextVar
 from typing import Final, NamedTuple

@@ -7,19 +7,17 @@ Decision: one unit for each (seconds, bytes). A keyword per unit, as `ex=` and `
 number, and needs a rule for when both are given.
 """
 
-from __future__ import annotations
-
 import re
 import warnings
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from enum import Enum
 from numbers import Real
-from typing import Final, TypeAlias
+from typing import Final
 
 from crdtcache.errors import ArgumentTypeError, ConfigError
 
-Seconds: TypeAlias = "float | int | timedelta | str"
+type Seconds = float | int | timedelta | str
 
 QUOTES = "\"'\u201c\u201d\u201e\u2018\u2019"
 """Straight quotes, and the curly ones that a wiki or a word processor makes of them."""
@@ -203,7 +201,7 @@ def moment(ms: int) -> datetime:
     """
     try:
         return datetime.fromtimestamp(ms / 1_000, UTC)
-    except (ValueError, OverflowError, OSError):  # each operating system raises another one for too late a date
+    except ValueError, OverflowError, OSError:  # each operating system raises another one for too late a date
         return datetime.max.replace(tzinfo=UTC)
 
 

@@ -4,8 +4,6 @@
 would notice before a restart has lost the entries.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from typing import Any, Final

@@ -8,8 +8,6 @@ escapes them. What a person may have meant, such as the space of "eu west", only
 clusters have such names.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterator, Mapping

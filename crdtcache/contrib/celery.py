@@ -8,8 +8,6 @@ one process. The first task waits until the node has the entries of the others, 
 `Node.from_env().start()` works as well, but then the first tasks of a child find an empty cache.
 """
 
-from __future__ import annotations
-
 import _thread
 import signal
 import threading
@@ -42,7 +40,7 @@ N = TypeVar("N", bound=Node[Any, Any])
 _REPEAT_S: Final = 0.5  # time enough for a task to begin
 
 
-def use(node: N) -> N:
+def use[N: Node[Any, Any]](node: N) -> N:
     """Start `node` in each process that runs tasks, and close it at the end of that process. Returns `node`."""
     first_use = FirstUse(node, READY_S)
     # Set in worker processes. A web process may run a task eagerly, which must not start the node.

@@ -4,8 +4,6 @@ This is Django's engine for caches, with a check that the alias `SESSION_CACHE_A
 makes a log-out final (`_session_adapter`), so Django's own engine behaves the same.
 """
 
-from __future__ import annotations
-
 try:
     from django.contrib.sessions.backends import cache
     from django.core.exceptions import ImproperlyConfigured

@@ -1,7 +1,5 @@
 """Registers Flask's responses and Werkzeug's HTTP errors, under the names by which every release reads them."""
 
-from __future__ import annotations
-
 from copy import copy
 from functools import partial
 from typing import Any

@@ -11,11 +11,9 @@ outage. The middleware then answers 503 if the request has removed an entry, or 
 a change other than a count. A stream that has begun is cut short by `NoAnswer` instead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable, Iterator, MutableMapping
 from functools import partial
-from typing import Any, TypeAlias
+from typing import Any
 
 from crdtcache import NoAnswer, Node
 from crdtcache.config.times_and_sizes import Seconds, seconds
@@ -28,9 +26,9 @@ from crdtcache.timeouts import WAIT_S
 
 __all__ = ["CrdtCacheASGI", "CrdtCacheWSGI", "ReadYourWritesASGI", "ReadYourWritesWSGI"]
 
-_Message: TypeAlias = MutableMapping[str, Any]
-_Receive: TypeAlias = Callable[[], Awaitable[_Message]]
-_Send: TypeAlias = Callable[[_Message], Awaitable[None]]
+type _Message = MutableMapping[str, Any]
+type _Receive = Callable[[], Awaitable[_Message]]
+type _Send = Callable[[_Message], Awaitable[None]]
 
 
 class ReadYourWritesASGI:

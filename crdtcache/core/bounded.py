@@ -1,14 +1,12 @@
 """Keeps a dict from growing without limit."""
 
-from __future__ import annotations
-
 from typing import TypeVar
 
 K = TypeVar("K")
 V = TypeVar("V")
 
 
-def remember(table: dict[K, V], key: K, value: V, most: int) -> None:
+def remember[K, V](table: dict[K, V], key: K, value: V, most: int) -> None:
     """Store `value`. If `table` then has more than `most` keys, drop the one that was added first."""
     table[key] = value
     if len(table) > most:

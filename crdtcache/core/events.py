@@ -5,8 +5,6 @@ middle of a decision, and a test reads the list. Refused: callbacks.
 Frames are no events. `Replica.poll` makes them when a link can take them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

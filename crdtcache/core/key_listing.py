@@ -3,8 +3,6 @@
 `cache.listing` then checks their tags.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from crdtcache.core.entry import Key

@@ -6,8 +6,6 @@
 An answer has no value, so a regional value stays in its region. A member of 0.13.0 skips the question.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple
 

@@ -5,8 +5,6 @@ A kind may take more while the others need less.
 `native/budget.c` repeats the shares that the native table needs.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 FULL: Final = 7 / 8

@@ -3,8 +3,6 @@
 A counter `x` is the metric `crdtcache_x_total`. docs/contributing.md says how to add one.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 

@@ -10,8 +10,6 @@ Decision: text, bytes and packed values are cut as they are. So one chunk of a 6
 and not of the whole.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgpack

@@ -5,8 +5,6 @@ it. Lines are cut to the terminal's width before colour is added, and the block 
 scrolls would break the next redraw.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 from contextlib import suppress

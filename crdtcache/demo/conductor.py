@@ -15,8 +15,6 @@ Decision: the conductor has no cache and is no member of the cluster. It compute
 of the processes alone. So a write that the whole cluster forgot still counts as lost.
 """
 
-from __future__ import annotations
-
 import random
 import sys
 import time

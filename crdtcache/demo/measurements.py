@@ -4,8 +4,6 @@ Decision: some writes are late by design, because their region was cut off or th
 counted as "late" and not timed. Otherwise every p99 would be the length of the cut.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple

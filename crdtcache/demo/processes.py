@@ -9,8 +9,6 @@ closes. So even a SIGKILL of the conductor leaves no orphan. A thread reads stdi
 platform. A buffered reader would hold a lock in the thread that is abandoned at exit, and the interpreter would abort.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import os

@@ -1,7 +1,5 @@
 """The network between the services: one process that runs `crdtcache.testing.proxy` on the conductor's commands."""
 
-from __future__ import annotations
-
 import time
 from functools import partial
 from typing import Any

@@ -4,8 +4,6 @@ Decision: with `--json`, stdout carries one JSON document and nothing else. The 
 visible while stdout is piped into another program.
 """
 
-from __future__ import annotations
-
 import json
 import platform
 import shutil

@@ -8,8 +8,6 @@ Decision: time never decides the verdict. The conductor stops waiting only when 
 finished long ago, and measures how slow the machine is at that moment: see `step_timeout`.
 """
 
-from __future__ import annotations
-
 import random
 import re
 from dataclasses import dataclass

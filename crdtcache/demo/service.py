@@ -8,8 +8,6 @@ Decision: the analysis runs in a worker thread, because the requests and the nod
 switches threads every half millisecond, so the analysis delays neither of them much.
 """
 
-from __future__ import annotations
-
 import logging
 import random
 import sys

@@ -5,8 +5,6 @@ and each service can use the results of the others. Keys that the script writes 
 So background traffic never rewrites a key whose deletion the verdict checks.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import time

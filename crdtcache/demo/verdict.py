@@ -13,8 +13,6 @@ report all the time, so their reports survive a SIGKILL. Versions are kept as te
 strings is the order of the versions.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections import defaultdict

@@ -5,8 +5,6 @@ about values, sizes and times. The modules have 2 to 40 kB. Larger ones would di
 measures, because the parser holds the GIL.
 """
 
-from __future__ import annotations
-
 import ast
 import sysconfig
 import time

@@ -3,8 +3,6 @@
 Decision: no trio. A worker that has just lost its replica would spend longer on that import than on the whole failover.
 """
 
-from __future__ import annotations
-
 import socket
 import ssl
 from collections.abc import Callable, Collection

@@ -9,8 +9,6 @@ Decision: the operating system decides which process that is. Refused: a vote of
 to agree that a process is down, and the kernel needs none.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import threading

@@ -5,8 +5,6 @@ This file has the interface, and the socket of the host.
 `upstream_discovery` finds the nearest replica over the network, and `spawn_replica` starts that of a host.
 """
 
-from __future__ import annotations
-
 import socket
 from contextlib import suppress
 from math import inf

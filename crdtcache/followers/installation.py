@@ -4,17 +4,15 @@ Decision: the replica stays while any process uses its venv. So two venvs that a
 forth. Refused: to prefer the newer venv. A rollback returns to an older one, and then removes the newer.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Final, TypeAlias
+from typing import Final
 
 import msgpack
 
-Installation: TypeAlias = Mapping[str, str]
+type Installation = Mapping[str, str]
 """Some installed files, each with a text that changes when it is replaced. Empty for a worker that tells none."""
 
 # A dependency counts too, because several venvs may share one checkout of this package. An archive has no such files.

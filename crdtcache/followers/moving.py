@@ -5,11 +5,9 @@ ended before the follower hangs up. The follower therefore holds its writes and 
 rule is "move" (N16).
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from math import inf
-from typing import Final, TypeAlias
+from typing import Final
 
 from crdtcache.core.report import peer_of
 from crdtcache.core.wire import replica_calls
@@ -27,7 +25,7 @@ POLL_S: Final = 0.001
 
 _MOST_LAG_MS: Final = 100  # no follower moves of its own accord to a replica that is further behind
 
-Check: TypeAlias = Generator[None, None, bool]
+type Check = Generator[None, None, bool]
 """It yields while it waits for replies, and returns whether they were good and in time."""
 
 

@@ -1,7 +1,5 @@
 """Finds a ready replica of the own region on another host, for a worker whose own replica cannot serve."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import cache
 from typing import Final

@@ -7,8 +7,6 @@ Decision: a follower first waits for up to three seconds. A very short job then 
 all drop their caches at once.
 """
 
-from __future__ import annotations
-
 import socket
 from math import inf
 from typing import Final

@@ -6,8 +6,6 @@ Decision: one thread for each node, and only while it has announced loads. The c
 the user's function. Nor can the driver, because a follower may have to ask its upstream for the key.
 """
 
-from __future__ import annotations
-
 import _thread
 import logging
 import threading
@@ -34,7 +32,7 @@ class Heartbeats:
         if self._has_thread.acquire(blocking=False):
             try:
                 _thread.start_new_thread(self._run, ())  # `Thread.start` would stall the caller's event loop
-            except (RuntimeError, MemoryError):  # the system refuses a thread, so the announcement just expires
+            except RuntimeError, MemoryError:  # the system refuses a thread, so the announcement just expires
                 self._has_thread.release()
 
     def discard(self, beat: Callable[[], bool]) -> None:

@@ -1,7 +1,5 @@
 """Records which results of cached functions were not stored or were served stale, for `stats()` and `status()`."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Hashable
 from typing import Final, NamedTuple

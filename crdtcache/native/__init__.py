@@ -6,8 +6,6 @@ The extension only saves time and memory. All that it does exists in Python too,
 `README.md` maps the C files. `sources` has their fingerprint, by which a stale build is noticed.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import sys
@@ -75,7 +73,7 @@ def warn_of_fallback() -> None:
         logging.getLogger("crdtcache").warning(text, why_not, SWITCH)
 
 
-def untracked(items: _Items) -> _Items:
+def untracked[Items: list[Any] | dict[Any, Any]](items: _Items) -> _Items:
     """Hide a large list or dict from Python's garbage collector, which would stop all threads to visit each item.
 
     The items must be unable to form a cycle, as keys and entries are. A dict may be tracked again when it gets an item.

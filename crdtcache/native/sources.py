@@ -1,7 +1,5 @@
 """The fingerprint of the C sources. The build compiles it into the extension, so that a stale one is noticed."""
 
-from __future__ import annotations
-
 import os
 import zlib
 

@@ -1,7 +1,5 @@
 """Names the clusters that run on this machine beside a process without their URL, such as a cron job."""
 
-from __future__ import annotations
-
 import logging
 import os
 from contextlib import suppress

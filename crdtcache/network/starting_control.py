@@ -1,7 +1,5 @@
 """Lets `crdtcache status` ask a node that is still reading its folder, and so has no driver yet."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from crdtcache.network.control_socket import Control

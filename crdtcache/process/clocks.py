@@ -8,8 +8,6 @@ time stops while the machine is suspended, and wall time goes on. It would look 
 expired entries would be served until a peer confirms the time. So the time of a suspension is added.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from functools import partial

@@ -12,8 +12,6 @@ only in known forks: RQ imports a job after the fork, so this module cannot see 
 if no node was started, if it interrupts a change, or if it is called outside the main thread, as by a watchdog.
 """
 
-from __future__ import annotations
-
 import _thread
 import atexit
 import logging
@@ -181,7 +179,7 @@ def _make_calls_within(seconds: float) -> None:
                 started = True
                 _thread.start_new_thread(make, ())
             busy.acquire(timeout=max(0.0, end - now()))
-        except (SystemExit, KeyboardInterrupt):
+        except SystemExit, KeyboardInterrupt:
             # Keep waiting despite a signal: Celery sends SIGTERM to a child that is already exiting.
             continue
 
@@ -241,7 +239,7 @@ def despite_signals(close: Callable[[], None], ended: threading.Event, seconds: 
     """
     try:
         close()
-    except (SystemExit, KeyboardInterrupt):
+    except SystemExit, KeyboardInterrupt:
         with suppress(SystemExit, KeyboardInterrupt):
             ended.wait(seconds)  # no join: Python 3.11 counts a thread as ended once a join was interrupted
 

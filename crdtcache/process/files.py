@@ -1,7 +1,5 @@
 """A file that several threads read and write at given offsets, with what each system offers for that."""
 
-from __future__ import annotations
-
 import os
 import threading
 from pathlib import Path

@@ -14,8 +14,6 @@ to 1 us. A lookup that finds a scalar does not read it, because that would take 
 pages, only `start()` notices these children.
 """
 
-from __future__ import annotations
-
 import mmap
 import os
 import random
@@ -160,7 +158,7 @@ def abandon(things: object) -> None:
         import ctypes
 
         ctypes.pythonapi.Py_IncRef(ctypes.py_object(things))
-    except (ImportError, AttributeError):
+    except ImportError, AttributeError:
         _abandoned.append(things)
 
 

@@ -3,8 +3,6 @@
 The cache never imports such a library by itself, because most programs do not use it.
 """
 
-from __future__ import annotations
-
 import importlib.util
 import logging
 import sys

@@ -4,8 +4,6 @@ Decision: never those of a thread, an event loop's task or a connection. Each of
 the other, and the miss of one caller must not make the write of the next a fill.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Hashable
 from contextvars import ContextVar

@@ -3,8 +3,6 @@
 It is apart from the `request_scope`, because it also covers a streamed body, which is produced after that has ended.
 """
 
-from __future__ import annotations
-
 from contextvars import ContextVar
 from typing import Final
 

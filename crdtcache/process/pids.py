@@ -1,15 +1,13 @@
 """Which processes are alive, and which one supervises this one."""
 
-from __future__ import annotations
-
 import os
 import sys
 import time
 from contextlib import suppress
 from pathlib import Path
-from typing import Final, TypeAlias
+from typing import Final
 
-ProcessId: TypeAlias = tuple[int, int]
+type ProcessId = tuple[int, int]
 """The pid and the start time, which distinguishes a process from a later one with that pid.
 
 Without /proc the time is 0.

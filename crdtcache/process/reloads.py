@@ -11,8 +11,6 @@ object, but reloaded code is a new one. Refused: closing a node when nothing ref
 then close a node that exists only to run its event handlers.
 """
 
-from __future__ import annotations
-
 import logging
 import sys
 import time

@@ -1,7 +1,5 @@
 """Notes when a web request began, so that a page is not stored if one of its tags was invalidated since then."""
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import MutableMapping
 from math import ceil

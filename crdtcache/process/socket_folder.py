@@ -3,8 +3,6 @@
 It is apart from `network.control_socket`, because that needs trio, and a short command should not wait for its import.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import stat
@@ -78,7 +76,7 @@ def _exists(pid: str) -> bool:
     """Whether a process of this user has this id. One of another container is not seen."""
     try:
         os.kill(int(pid), 0)
-    except (OSError, ValueError, OverflowError):
+    except OSError, ValueError, OverflowError:
         return False
     return True
 

@@ -4,8 +4,6 @@ A cache without a secret admits only its own user, and root, who can read its me
 socket through netlink. Other systems do not, so there every account is admitted.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import socket
 import struct

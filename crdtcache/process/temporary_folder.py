@@ -4,8 +4,6 @@
 disk it would lead a new worker away from its replica, or find no folder at all.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import tempfile

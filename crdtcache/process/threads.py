@@ -1,7 +1,5 @@
 """Starts a thread from a call that a signal handler may interrupt."""
 
-from __future__ import annotations
-
 import _thread
 import threading
 from collections.abc import Callable

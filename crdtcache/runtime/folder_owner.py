@@ -4,8 +4,6 @@ Decision: root saves as usual, and gives its new files to the owner of the folde
 service that runs as root in a container, with a volume of some other user.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Iterator

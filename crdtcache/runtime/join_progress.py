@@ -1,7 +1,5 @@
 """Shows how far a joiner is that gets its entries over a link, so that a long join does not look like a hung one."""
 
-from __future__ import annotations
-
 from contextlib import AbstractContextManager
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The arguments of `Node` as a type, so that type checkers can check those of `from_env` and `from_url`."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Sequence
 from typing import Any, Literal, TypedDict

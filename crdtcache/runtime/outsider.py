@@ -5,8 +5,6 @@ Silence is no evidence, because a region that is cut off must go on. What silenc
 instead: a process whose changes no replica and no disk has got exits with a status other than 0.
 """
 
-from __future__ import annotations
-
 import logging
 from typing import TYPE_CHECKING
 

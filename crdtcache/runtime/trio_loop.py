@@ -4,8 +4,6 @@ A daemon thread cannot keep a process alive, but it dies without its `finally`, 
 no thread, which Python 3.12 refuses at exit, and makes no name lookup, which may take half a minute.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

@@ -8,13 +8,11 @@ No answer is no miss. If the disk or overflow store has not said whether it has 
 (`unanswered_s`), so that a lookup that must not miss can wait and ask again.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
-from typing import Final, TypeAlias
+from typing import Final
 
 from crdtcache.core.bounded import remember
 from crdtcache.core.clock import NEVER
@@ -33,7 +31,7 @@ class Silence:
     since_s: float
 
 
-Read: TypeAlias = "Callable[[Sequence[tuple[Key, Entry]]], Iterable[Entry | Silence | None]]"
+type Read = Callable[[Sequence[tuple[Key, Entry]]], Iterable[Entry | Silence | None]]
 """A function that reads the evicted values of some ghosts. For each it gives the entry, or None if it is lost."""
 
 _WAITING_BYTES = 32_000_000  # the most bytes of evicted values that may wait to be written; further ones are dropped

@@ -11,8 +11,6 @@ of one kind share one line and one warning a minute, so a thousand refused conne
 that matters, nor fill the log.
 """
 
-from __future__ import annotations
-
 import logging
 import sys
 import time

@@ -6,21 +6,19 @@ entries of `peers=` tell the hosts apart by their ports.
 Decision: it reads only JSON types. So the command can also describe a node of another release.
 """
 
-from __future__ import annotations
-
 import re
 import socket
 import time
 from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final, TypeAlias, TypedDict
+from typing import Any, Final, TypedDict
 
 from crdtcache.config.addresses import parse, parse_peers
 from crdtcache.core.clock import NEVER
 from crdtcache.core.members.redial import host_of, is_localhost
 
-_Json: TypeAlias = Mapping[str, Any]
+type _Json = Mapping[str, Any]
 
 THIS_HOST: Final = "this host"
 #: The states of a host whose writes arrive here.

@@ -7,8 +7,6 @@ Whoever waits for the task watches `steps`, and gives up only if that stands sti
 is neither logged nor reported.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 

@@ -13,8 +13,6 @@ a word now and then, so whatever follows the prefix of a session is shortened in
 'session:m…'
 """
 
-from __future__ import annotations
-
 import re
 from functools import lru_cache
 from typing import Any, Final

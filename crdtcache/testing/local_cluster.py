@@ -15,8 +15,6 @@ Decision: the nodes are real, and only their clock is replaced. Nodes that call 
 but no message would ever be late, and no connection would break in the middle of a message.
 """
 
-from __future__ import annotations
-
 import logging
 import secrets
 import threading
@@ -26,7 +24,7 @@ from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Self, TypeAlias, overload
+from typing import Any, Self, overload
 
 import trio
 
@@ -42,7 +40,7 @@ from crdtcache.testing.proxy import Relay
 
 __all__ = ["LocalCluster", "Place"]
 
-Place: TypeAlias = "Node[Any, Any] | int | str"
+type Place = Node[Any, Any] | int | str
 """Selects nodes of a `LocalCluster`: a node, its index, its name, or a region for all nodes in it."""
 
 _MEET_S = 10.0

@@ -11,13 +11,10 @@ packets that TCP's handshake sends across. A cut drops what is in flight, resets
 ones once their handshake says whose they are.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import TypeAlias
 
 import trio
 
@@ -29,9 +26,9 @@ __all__ = ["Relay", "named_in", "reset"]
 
 _HANDSHAKE_SECONDS = 3.0
 _QUEUE = 1_024  # chunks in flight per direction; a full queue stops the reading, and TCP tells the sender
-_Queue: TypeAlias = "trio.MemorySendChannel[tuple[float, bytes]]"
+type _Queue = trio.MemorySendChannel[tuple[float, bytes]]
 # Takes the size of a chunk that enters the relay now, and returns the time at which to deliver it.
-_Arrival: TypeAlias = "Callable[[int], float]"
+type _Arrival = Callable[[int], float]
 _GONE = (OSError, trio.BrokenResourceError, trio.ClosedResourceError)
 
 

@@ -1,7 +1,5 @@
 """The state of an object as its attributes by name. Dataclasses, attrs classes and models are stored that way."""
 
-from __future__ import annotations
-
 import functools
 import inspect
 import sys

@@ -1,12 +1,9 @@
 """Names that tell classes apart, the same in every process and on every Python."""
 
-from __future__ import annotations
-
 import enum
 import functools
 import inspect
 import re
-import sys
 import types
 import typing
 import zlib
@@ -115,10 +112,9 @@ def shape(kind: Any) -> str:
 
 
 def _written_hints(kind: type) -> dict[str, object]:
-    if sys.version_info >= (3, 14):
-        import annotationlib
+    import annotationlib
 
-        return annotationlib.get_annotations(kind, format=annotationlib.Format.STRING)
+    return annotationlib.get_annotations(kind, format=annotationlib.Format.STRING)
     return inspect.get_annotations(kind)
 
 

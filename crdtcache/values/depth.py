@@ -1,7 +1,5 @@
 """The limit of how deep a value may nest. The C encoder declines a value long before it, so only Python checks it."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator
 from contextlib import suppress

@@ -7,8 +7,6 @@ Decision: that code is inspected, and never run. The bytes do not tell a field t
 yet, such as the result of a job. To miss on both would lose objects that are stored whole.
 """
 
-from __future__ import annotations
-
 import dis
 import functools
 import inspect

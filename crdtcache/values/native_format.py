@@ -4,8 +4,6 @@ The extension builds objects and atoms without their constructors. Each kind is 
 that knows only the sample's class.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 import uuid

@@ -7,8 +7,6 @@ Decision: the first such object interrupts the packing (`NeedsGraph`), which the
 nothing, and the packer may make several attempts at a part: a position, once given, stays.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from contextvars import ContextVar

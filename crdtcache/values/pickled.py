@@ -13,8 +13,6 @@ for a member of `TextChoices`. Code that was written for a cache that pickles ca
 a value that holds one list twice, because such code may change it in one place and read it in the other.
 """
 
-from __future__ import annotations
-
 import base64
 import hmac
 import os
@@ -190,7 +188,7 @@ def _dump(value: object, limit: int | None, key: Key, secret: str | bytes, codec
     pieces = _Pieces(limit)
     try:
         (_ResultPickler if is_result.get() else pickle.Pickler)(pieces, _PROTOCOL).dump(value)
-    except (MemoryError, ValueTooLarge):
+    except MemoryError, ValueTooLarge:
         raise
     except Exception as error:
         if not fails_again(error, pickle.dump, value, _Pieces(limit), _PROTOCOL):

@@ -4,8 +4,6 @@ The usual codec reads and writes pydantic's own slots. They are no public interf
 before its first use. If that fails, models go through `__getstate__` and `__setstate__`, as they do for pickle.
 """
 
-from __future__ import annotations
-
 import functools
 import inspect
 import sys

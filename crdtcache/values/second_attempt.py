@@ -1,7 +1,5 @@
 """Tells the failure of a call from the exception of a signal handler that has struck it, such as a job's time limit."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TypeVar
 
@@ -29,7 +27,7 @@ def _failure(call: Callable[..., object], *arguments: object) -> type[Exception]
     return None
 
 
-def unless_failing(call: Callable[..., T], *arguments: object) -> T | None:
+def unless_failing[T](call: Callable[..., T], *arguments: object) -> T | None:
     """The result of a call that may be repeated, or None if it fails. A signal handler's exception is passed on."""
     try:
         return call(*arguments)

@@ -4,8 +4,6 @@ If a sample comes back changed, slower code does the work, and the log says so. 
 cache slower, but not wrong.
 """
 
-from __future__ import annotations
-
 import copy
 import logging
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Walks the containers and records of a value, to find certain parts in it, or to copy only such data."""
 
-from __future__ import annotations
-
 import copy
 import enum
 import functools
@@ -51,7 +49,7 @@ def _levels(value: object) -> Iterator[tuple[set[type], list[Any]]]:
         parts = gc.get_referents(*data)
 
 
-def copy_of_data(value: T) -> T:
+def copy_of_data[T](value: T) -> T:
     """A deep copy of the containers and records in `value`. It shares all other objects, such as a connection."""
     shared: dict[int, object] = {}
     entered: set[int] = set()

@@ -12,8 +12,6 @@ The pickler walks them in C and reports every 64 KiB, so it can be stopped. Its 
 method of the value. It does copy a text before it reports it, so a refusal can take the memory of one text.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from itertools import chain
 from pickle import Pickler
@@ -102,7 +100,7 @@ def _room_after_plain(parts: list[Any], room: int) -> int | None:
     pickler.fast = True  # no memo: a part counts each time it appears, as in MessagePack
     try:
         pickler.dump(parts)
-    except (_Stop, ValueError, RecursionError):
+    except _Stop, ValueError, RecursionError:
         return meter.room if meter.room < 0 else None
     return meter.room
 

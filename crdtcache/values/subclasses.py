@@ -9,8 +9,6 @@ Decision: an object is refused if its class adds attributes, or if no plain valu
 a miss, and lack them after a hit.
 """
 
-from __future__ import annotations
-
 import enum
 import functools
 import uuid

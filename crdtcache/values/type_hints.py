@@ -6,8 +6,6 @@ function, or be imported for type checkers only. Such a name hides no other clas
 object of an unregistered class is written or read.
 """
 
-from __future__ import annotations
-
 import ast
 import functools
 import inspect
@@ -29,10 +27,9 @@ def signature(function: Callable[..., object]) -> inspect.Signature:
 
     From Python 3.14 on, a plain `inspect.signature` evaluates them, and raises for a name that is not defined yet.
     """
-    if sys.version_info >= (3, 14):
-        import annotationlib
+    import annotationlib
 
-        return inspect.signature(function, annotation_format=annotationlib.Format.STRING)
+    return inspect.signature(function, annotation_format=annotationlib.Format.STRING)
     return inspect.signature(function)
 
 
@@ -42,14 +39,13 @@ def _annotations(owner: Any) -> list[object]:
     with suppress(Exception):
         return list(inspect.get_annotations(owner).values())
     found: list[object] = []
-    if sys.version_info >= (3, 14):
-        import annotationlib
+    import annotationlib
 
-        # Try both formats: only FORWARDREF finds local classes, and only STRING keeps the whole text of a hint that
-        # cannot be evaluated.
-        for form in (annotationlib.Format.FORWARDREF, annotationlib.Format.STRING):
-            with suppress(Exception):
-                found += annotationlib.get_annotations(owner, format=form).values()
+    # Try both formats: only FORWARDREF finds local classes, and only STRING keeps the whole text of a hint that
+    # cannot be evaluated.
+    for form in (annotationlib.Format.FORWARDREF, annotationlib.Format.STRING):
+        with suppress(Exception):
+            found += annotationlib.get_annotations(owner, format=form).values()
     return found
 
 

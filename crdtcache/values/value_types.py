@@ -9,8 +9,6 @@ offset's microseconds and a NaN's payload in a Decimal survive), and do not depe
 An extension code is never given to another type.
 """
 
-from __future__ import annotations
-
 import functools
 import struct
 import uuid
@@ -133,7 +131,7 @@ def _zone_of_file(path: str | None) -> ZoneInfo | None:
 
     try:
         return zoneinfo.ZoneInfo(path.rpartition("zoneinfo/")[2]) if path else None
-    except (zoneinfo.ZoneInfoNotFoundError, ValueError, OSError):
+    except zoneinfo.ZoneInfoNotFoundError, ValueError, OSError:
         return None
 
 
@@ -149,7 +147,7 @@ def has_foreign_zone(part: object) -> bool:
 def _is_fixed(zone: tzinfo) -> bool:
     try:
         return zone.utcoffset(None) is not None
-    except (AttributeError, TypeError):  # this zone needs a datetime to tell its offset, so it is not fixed
+    except AttributeError, TypeError:  # this zone needs a datetime to tell its offset, so it is not fixed
         return False
 
 

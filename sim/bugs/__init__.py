@@ -6,8 +6,6 @@ that each needs is the strength of the simulator (`python -m sim canaries`).
 Decision: patches, not flags in the core. A flag is code that ships, and a rule with an off switch is no rule.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Planted bugs for the rules of counters."""
 
-from __future__ import annotations
-
 from crdtcache.core import entry as entries
 from crdtcache.core.entry import STATE, TOUCH, Entry, Key
 from crdtcache.core.map import counter_value, counter_writes, counters, lwwmap

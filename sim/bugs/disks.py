@@ -1,7 +1,5 @@
 """Planted bugs for disks and for large values."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from crdtcache.core.entry import VALUE

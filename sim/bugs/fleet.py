@@ -1,7 +1,5 @@
 """Planted bugs for clusters that are large or old."""
 
-from __future__ import annotations
-
 from crdtcache.core.entry import Version
 from crdtcache.core.inbox import Inbox
 from crdtcache.core.report import Report

@@ -1,7 +1,5 @@
 """Broken rules of membership and of readiness, each one comparison or statement."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from crdtcache.core.members.failure_detector import Detector

@@ -1,7 +1,5 @@
 """Planted bugs that only a partition shows, and those that an exemption of a check might hide."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from crdtcache.core import timers

@@ -1,7 +1,5 @@
 """Planted bugs for several regions."""
 
-from __future__ import annotations
-
 from crdtcache.core.entry import Key
 from crdtcache.core.link_state import Link
 from crdtcache.core.map.source_lag import SourceLag

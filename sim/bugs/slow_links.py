@@ -1,7 +1,5 @@
 """Planted bugs for slow connections between regions."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from crdtcache.core.clock import MS, Reading

@@ -1,7 +1,5 @@
 """The promises of confirmed writes beside paused members, judged by the calls of clients and by the plan alone."""
 
-from __future__ import annotations
-
 from math import inf
 
 from sim.checks.base import Check, Watched

@@ -1,7 +1,5 @@
 """The check of full caches that are deployed or scaled in."""
 
-from __future__ import annotations
-
 from itertools import islice
 
 from crdtcache.core.entry import Key

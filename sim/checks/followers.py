@@ -1,7 +1,5 @@
 """The rules of followers, N1 to N8. Once a write is applied, the invariants of the core judge it."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import TYPE_CHECKING, Protocol
 

@@ -3,8 +3,6 @@
 Neither has a version, a context or a counter of the core. Times are true times in ms, on one clock for all processes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Mapping, Sequence
 from dataclasses import dataclass, field
 from math import inf

@@ -3,8 +3,6 @@
 They judge what applications see, and allow no exception: the plan has no fault that justifies a loss.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Container, Iterator, Sized
 

@@ -7,8 +7,6 @@ Decision: versions come from the replicas, because only the clock of a writer ca
 from them is computed here again.
 """
 
-from __future__ import annotations
-
 from bisect import insort
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, field, replace

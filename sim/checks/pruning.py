@@ -9,8 +9,6 @@ A write may return in the very second in which its frontier would be pruned. It 
 frontier, and no frontier has told of it.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """The check of rolling deploys: a worker that is ready has the keys, and each deploy comes to its right end."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from crdtcache.core.entry import LIVE, STATE, Key

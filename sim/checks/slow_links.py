@@ -4,8 +4,6 @@ Their bounds come from the plan: the rate of its bottleneck, its writes, and its
 other faults and without memory limits, because a cut or an eviction may delay or repeat anything.
 """
 
-from __future__ import annotations
-
 from heapq import heappop, heappush
 
 from crdtcache.core.entry import order_of

@@ -8,8 +8,6 @@ so short that a suspect can still refute. Refused: a narrower rule. It would hav
 silence, and would be a second detector.
 """
 
-from __future__ import annotations
-
 import math
 
 from crdtcache.testing.engine.timeline import MS

@@ -5,8 +5,6 @@ have a wrong time, which they read from the core. A fault of the correction woul
 exemption exceeds the spans of this module (`ClockErrors`), and a wrong time outside of them is a violation of I7.
 """
 
-from __future__ import annotations
-
 from itertools import pairwise
 from math import inf
 from typing import NamedTuple

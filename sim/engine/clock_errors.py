@@ -1,7 +1,5 @@
 """The record of wrong times, which the checks need to allow what a wrong clock explains."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from math import inf
 

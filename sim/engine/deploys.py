@@ -7,8 +7,6 @@ The last wave stops all old pods that are left, so a plan with fewer new pods is
 Decision: a deploy reacts to readiness, so it cannot be a list of faults with fixed times. The run ends with the deploy.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from crdtcache.testing.engine.timeline import MS, SECOND, Rank

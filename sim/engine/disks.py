@@ -8,8 +8,6 @@ Decision: only checkpoints are modelled, not bytes. The tests of `crdtcache.stor
 torn one is always noticed. Here `whole` says it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from crdtcache.core.clock import Reading

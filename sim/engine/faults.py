@@ -6,8 +6,6 @@ knows only a dozen primitive kinds, and the shrinker can narrow any fault withou
 Decision: faults may overlap, and add up. `KINDS` says what `amount` means for each, and what its end undoes.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Collection, Sequence
 from typing import Protocol

@@ -4,8 +4,6 @@ Unlike other simulated nodes, a worker follows the rule of readiness (`joining`)
 pod share a host. The first one has port 2738, and the others call it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 

@@ -8,8 +8,6 @@ Cells are separated by commas, semicolons or tabs. An empty cell on the diagonal
 may stand anywhere, and so may the column with the names.
 """
 
-from __future__ import annotations
-
 import codecs
 import csv
 import io

@@ -8,8 +8,6 @@ Decision: the command line, sweeps, the shrinker, tests and notebooks all run pl
 state outside the world that it makes.
 """
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass

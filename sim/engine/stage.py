@@ -9,8 +9,6 @@ Decision: context messages and keepalives are rare here unless the transcript as
 have fifty messages instead of five.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Callable, Iterable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Which reads the checks I20 and J9 may judge: those that are frequent enough for a correct LRU to keep their value."""
 
-from __future__ import annotations
-
 __all__ = ["SteadyReads"]
 
 

@@ -3,8 +3,6 @@
 They are no fields of `Tuning`, because users need not change them. So they hold for the whole process during a run.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from typing import Final

@@ -3,8 +3,6 @@
 Decision: a value is the number of its write. So a reader of a report knows which write it was.
 """
 
-from __future__ import annotations
-
 import random
 from bisect import bisect_left
 from collections.abc import Mapping, Sequence

@@ -5,8 +5,6 @@
 Decision: names stand beside the lines instead of in a legend. So a picture can be read without telling colours apart.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from typing import NamedTuple

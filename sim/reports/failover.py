@@ -1,7 +1,5 @@
 """A picture of the requests of some workers around the kill of a replica."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

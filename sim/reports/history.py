@@ -4,8 +4,6 @@
 both.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from crdtcache.testing.engine.timeline import SECOND

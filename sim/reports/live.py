@@ -10,8 +10,6 @@
 Time is real here, so no two runs are equal.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator, Sequence
 from statistics import median

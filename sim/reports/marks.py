@@ -1,7 +1,5 @@
 """Draws the simulator's own records on a time axis: writes, cuts and the violation."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from crdtcache.testing.engine.timeline import MS

@@ -6,8 +6,6 @@ the whole run on one time axis. `space_time` (in `spacetime`) shows the frames a
 Decision: nodes are sorted by the sides of the longest cut. Sorted by number, a partition would be a set of stripes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from itertools import groupby
 

@@ -6,8 +6,6 @@ is also well-formed XML, which its test uses to read it.
 Decision: the drawings of `plots` are made from a `Recording`, as in the notebooks. The page adds words and tables.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from html import escape
 

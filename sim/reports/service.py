@@ -1,7 +1,5 @@
 """Draws a run of a real service: how long each request took, and how busy its database was."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

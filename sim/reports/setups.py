@@ -1,7 +1,5 @@
 """Draws the three set-ups of a host side by side: which processes hold a replica, and which connections they have."""
 
-from __future__ import annotations
-
 from itertools import combinations
 
 from crdtcache.testing.pictures.chart import legend

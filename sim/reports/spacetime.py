@@ -6,8 +6,6 @@ that a cut held up lies flat across it. A frame that never arrived is a stub. Fr
 Decision: it shows a second, or two hundred frames at most. A space-time diagram of a whole run is a black page.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import groupby
 from typing import NamedTuple

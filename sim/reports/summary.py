@@ -1,7 +1,5 @@
 """What `sim run` prints: the faults, how far the nodes drifted apart, how soon they agreed, and the guarantees."""
 
-from __future__ import annotations
-
 import textwrap
 from collections.abc import Collection, Iterator
 from itertools import groupby

@@ -6,8 +6,6 @@ The verdict counts what users notice: for how long after a fault some node still
 and how many writes lost to a concurrent one.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from sim.engine.plan import Fault, Plan

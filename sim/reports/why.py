@@ -6,8 +6,6 @@ Decision: the answer is a few sentences about one key on one node at one time. R
 every answer, and a reader finds none.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ Decision: a scenario draws its plan and never runs anything. So the same tools c
 scenario.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -3,8 +3,6 @@
 Apart from `returners` because here the question is what one repair may promise, and not how long anybody waits.
 """
 
-from __future__ import annotations
-
 from sim.engine import faults
 from sim.engine.plan import Fault, Op, Plan
 from sim.scenarios import scenario

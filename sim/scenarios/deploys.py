@@ -1,7 +1,5 @@
 """Deploys of pods, in which readiness decides when old processes stop (`sim.engine.deploys`)."""
 
-from __future__ import annotations
-
 from sim.engine.machines import Machine
 from sim.engine.plan import Op, Plan
 from sim.engine.pods import FINDS

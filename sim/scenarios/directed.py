@@ -3,8 +3,6 @@
 Some were added because a planted bug needed them to be found reliably.
 """
 
-from __future__ import annotations
-
 from sim.engine import faults
 from sim.engine.plan import Fault, Op, Plan
 from sim.scenarios import scenario

@@ -1,7 +1,5 @@
 """Machines with disks: their processes end together, and continue from what the disks have kept."""
 
-from __future__ import annotations
-
 from sim.engine.disks import DISKS
 from sim.engine.plan import Fault, Op, Plan
 from sim.scenarios import scenario

@@ -1,7 +1,5 @@
 """Large or old clusters: trees with stalled parents, sparse links, and the frontiers of many former processes."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 

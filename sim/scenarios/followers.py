@@ -1,7 +1,5 @@
 """Processes that follow a replica."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Caches that are full many times over."""
 
-from __future__ import annotations
-
 from sim.engine import faults, workload
 from sim.engine.plan import Op, Plan
 from sim.scenarios import find, scenario

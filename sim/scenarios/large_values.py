@@ -1,7 +1,5 @@
 """Values above `inline_bytes`, which follow their writes in parts."""
 
-from __future__ import annotations
-
 from sim.engine import faults
 from sim.engine.plan import Plan
 from sim.scenarios import scenario

@@ -1,7 +1,5 @@
 """Values that functions load, namespaces that are cleared, and counters, while all of them travel."""
 
-from __future__ import annotations
-
 from sim.engine import faults, workload
 from sim.engine.plan import Fault, Op, Plan
 from sim.scenarios import scenario

@@ -1,7 +1,5 @@
 """The common parts of most scenarios: nodes, faults and work. Arguments name the differences."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Mapping, Sequence
 from dataclasses import replace

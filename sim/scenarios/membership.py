@@ -1,7 +1,5 @@
 """Faults that test membership: some processes are gone, and others only seem to be."""
 
-from __future__ import annotations
-
 from sim.engine import faults
 from sim.engine.plan import Fault, Plan
 from sim.scenarios import scenario

@@ -1,7 +1,5 @@
 """Typical situations in networks of services, each described by one sentence."""
 
-from __future__ import annotations
-
 from sim.engine import faults, workload
 from sim.engine.plan import Fault, Op, Plan
 from sim.scenarios import scenario

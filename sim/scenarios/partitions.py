@@ -1,7 +1,5 @@
 """Partitions that last longer than tombstones and TTLs, with a deploy of all nodes in them."""
 
-from __future__ import annotations
-
 from crdtcache.tuning import Tuning
 from sim.engine import faults, workload
 from sim.engine.plan import Fault, Op, Plan

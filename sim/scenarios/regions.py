@@ -1,7 +1,5 @@
 """Several regions: what crosses between them, and by which route."""
 
-from __future__ import annotations
-
 from sim.engine import faults, workload
 from sim.engine.disks import DISKS
 from sim.engine.plan import Fault, Op, Plan

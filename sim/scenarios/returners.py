@@ -3,8 +3,6 @@
 They have a file of their own, because they all ask the same question: which entries may be forgotten, and when?
 """
 
-from __future__ import annotations
-
 from sim.engine import faults
 from sim.engine.plan import Fault, Op, Plan
 from sim.scenarios import scenario

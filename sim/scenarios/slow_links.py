@@ -1,7 +1,5 @@
 """Two regions whose connections share a bottleneck, with more writes than it carries."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """One write on its way through many nodes."""
 
-from __future__ import annotations
-
 from sim.engine.plan import Op, Plan
 from sim.scenarios import scenario
 from sim.scenarios.making import WORLD, WORLD_MS, make

@@ -6,8 +6,6 @@ of a tick, processes are replaced in its middle, and the checks look at its end,
 Decision: it is no registered scenario. Tools would run it with the usual checks, which look ten times a second.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from crdtcache.tuning import Tuning

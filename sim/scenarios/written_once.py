@@ -1,7 +1,5 @@
 """Short plans with one fault each, and keys that no later write repairs. Little is exempt, so clients see a loss."""
 
-from __future__ import annotations
-
 from sim.engine import faults
 from sim.engine.plan import Fault, Op, Plan
 from sim.scenarios import scenario

@@ -3,8 +3,6 @@
 Statistics, caches and the order of use are left out. Everything else counts, including the order of dicts.
 """
 
-from __future__ import annotations
-
 import marshal
 from array import array
 from collections import deque

@@ -4,8 +4,6 @@ Decision: two processes, not two runs in one. The order of a set, an `id()` or t
 between processes.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

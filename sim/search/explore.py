@@ -29,8 +29,6 @@ tick moves the clocks of one node alone by `sweep_ms`; all stay much closer toge
 random.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import nullcontext

@@ -18,8 +18,6 @@ transcript of a violation is a prefix again, and replays it.
     put A KEY     A writes a value; also `delete A KEY` and `clear A`
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Sequence
 from typing import NamedTuple

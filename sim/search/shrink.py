@@ -11,8 +11,6 @@ Nine attempts in ten no longer fail. So an attempt runs with one check only, and
 due. If it fails there, it is run again as a replay will run it. Only that counts.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from time import process_time

@@ -20,8 +20,6 @@ all events if those of `y` lead only to states that it has expanded before. Thes
 with the proviso for breadth-first search (Bosnacki and Holzmann, 2005).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import combinations
 

@@ -5,8 +5,6 @@ this machine and of a cluster. A failing plan is drawn again from its seed where
 keeps each outcome in a file, and can continue from there.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Generator, Iterable
 from concurrent.futures import Executor, Future, as_completed
@@ -66,7 +64,7 @@ def one(scenario: str, seed: int, nodes: int | None = None) -> Outcome:
 
 def sweep(
     scenario: str, seeds: Iterable[int], *, nodes: int | None = None, executor: Executor | None = None, ahead: int = 64
-) -> Generator[Outcome, None, None]:
+) -> Generator[Outcome]:
     """The outcomes, as they come. With an executor, at most `ahead` runs are submitted at a time."""
     if executor is None:
         yield from (one(scenario, seed, nodes) for seed in seeds)

@@ -1,7 +1,5 @@
 """The link from Europe to America loses packets for twenty seconds, while Europe deletes five keys a second."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from itertools import product
 from typing import NamedTuple

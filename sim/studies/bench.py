@@ -8,8 +8,6 @@ Decision: processor time of this process, not wall time. On a shared machine, wa
 bare heap loop of the same run shows how fast the machine is at the moment.
 """
 
-from __future__ import annotations
-
 import gc
 import heapq
 import random

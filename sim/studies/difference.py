@@ -7,8 +7,6 @@ keys. Only the digest can find them.
 Decision: all bytes on the link are counted, not only those of the search. So the figure is what a user would pay.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import pairwise
 from typing import NamedTuple

@@ -4,8 +4,6 @@
 again, as a cached function does it. `crowd` shows two nodes of which one has too little memory.
 """
 
-from __future__ import annotations
-
 import random
 from bisect import bisect_left
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """A cache that gets new keys without end: which keys it holds over time, and how much memory that takes."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from itertools import groupby

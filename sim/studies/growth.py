@@ -4,8 +4,6 @@ The figures are in `growth.json`, because the large sizes take minutes. `python 
 again.
 """
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Sequence

@@ -5,8 +5,6 @@ another region then changes. The same operations are also run with one process o
 after the writes, because each writer has left a frontier by then.
 """
 
-from __future__ import annotations
-
 import random
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ The figures of release 0.3.0 are kept in `overload.json`, because a checkout may
 again, copy this file into a checkout of that release, and run `python -m sim.studies.overload > overload.json` there.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Mapping

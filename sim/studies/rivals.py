@@ -11,8 +11,6 @@ Decision: a rival gets the delays and cuts of the plan, but whole frames and no 
 recover than a real implementation, and the comparison does not depend on details of one.
 """
 
-from __future__ import annotations
-
 import math
 import random
 from collections.abc import Callable

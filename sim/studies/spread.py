@@ -3,8 +3,6 @@
 `spread_of` finds the copies in a recorded run of crdtcache. `sim.studies.rivals` gives the same for other protocols.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """The workers of a host follow its replica. The replica hangs and is killed, and one worker takes its place."""
 
-from __future__ import annotations
-
 from itertools import groupby
 from typing import NamedTuple
 

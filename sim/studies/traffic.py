@@ -7,8 +7,6 @@ Decision: the frames and the events of the nodes are counted. Refused: only the 
 part of what is tested (I9).
 """
 
-from __future__ import annotations
-
 import random
 from statistics import median
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Runs the long life of `sim.scenarios.week`. Every heartbeat of it is played, so its cost is that of its length."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 from crdtcache.core.members import pauses

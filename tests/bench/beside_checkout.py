@@ -3,8 +3,6 @@
 Each checkout needs its extension, and gets two production hosts. The checkouts take turns.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import subprocess

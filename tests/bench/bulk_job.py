@@ -3,8 +3,6 @@
 The rate counts until the job has exited. Right afterwards, the last host is asked for a sample of the values.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import os

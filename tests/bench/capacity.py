@@ -5,8 +5,6 @@ by itself, and forked from a process that had filled the cache. Each is a full r
 "of its own" is what `smaps_rollup` counts as private to a process. Linux.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import json

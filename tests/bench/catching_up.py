@@ -6,8 +6,6 @@ replaced by an empty one. A time ends when the host is ready and has the last wr
 the next dial. CPU is that of both replicas, and bytes are those of both directions.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import random

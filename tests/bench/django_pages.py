@@ -6,8 +6,6 @@ too. The constant page shows what Django itself costs, which includes the query 
     python -m tests.bench.django_pages [SECONDS]
 """
 
-from __future__ import annotations
-
 import os
 import re
 import secrets

@@ -7,8 +7,6 @@ which are read by a Zipf distribution and sometimes changed. Reaching a steady s
 caches first get the rows in a random order of last use. Redis evicts by LFU, which suits these reads best.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import random

@@ -4,8 +4,6 @@ After a miss, the value is stored, as a cached function does it. `maxsize` up to
 a larger one two generations. So both are measured.
 """
 
-from __future__ import annotations
-
 import random
 from bisect import bisect_left
 from collections.abc import Callable, Iterator

@@ -4,8 +4,6 @@ Two production hosts have one worker each, and 200,000 rows of 1 kB. Each worker
 middleware. A request reads five rows, and every tenth is a POST that also changes one.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import random

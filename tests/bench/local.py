@@ -4,8 +4,6 @@ There are 100,000 keys of 13 characters, drawn with Zipf's law. The node has no 
 write, and folds its digest within the time of a batch: all that a write costs before a socket is involved.
 """
 
-from __future__ import annotations
-
 import copy
 import functools
 import gc

@@ -1,7 +1,5 @@
 """Fair turns: in each round every contender runs once, in an order drawn anew. Drift of the machine hits all alike."""
 
-from __future__ import annotations
-
 import gc
 import random
 from collections.abc import Callable, Iterator, Mapping
@@ -39,7 +37,7 @@ def explain(error: Exception) -> str:
 
 
 @contextmanager
-def started(
+def started[T](
     starts: Mapping[str, Callable[[], AbstractContextManager[T]]],
 ) -> Iterator[tuple[dict[str, T], dict[str, str]]]:
     """Start all contenders. Yields those that run, and why the others do not."""

@@ -3,8 +3,6 @@
 `python -m tests.bench.memory CACHE ENTRIES` prints the figures of one.
 """
 
-from __future__ import annotations
-
 import gc
 import json
 import os

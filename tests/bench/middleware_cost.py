@@ -4,8 +4,6 @@ One server process has the same page with and without the line, and gets batches
 is the cheapest one that uses the cache: it returns one value.
 """
 
-from __future__ import annotations
-
 import http.client
 import os
 import subprocess

@@ -3,8 +3,6 @@
 It counts in memory, so each run gives the same figures. It also runs in a checkout of 0.11.0.
 """
 
-from __future__ import annotations
-
 import argparse
 
 import crdtcache

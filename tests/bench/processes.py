@@ -1,7 +1,5 @@
 """Other processes for a benchmark, and their CPU time."""
 
-from __future__ import annotations
-
 import multiprocessing
 import os
 import secrets

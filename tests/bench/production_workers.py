@@ -1,7 +1,5 @@
 """Hosts of the production set-up with one worker each, which runs the functions that it is given."""
 
-from __future__ import annotations
-
 import multiprocessing
 import os
 import signal

@@ -3,8 +3,6 @@
 Each host of the production set-up has one worker. The workers share the rate, and write at random times.
 """
 
-from __future__ import annotations
-
 import argparse
 import random
 import tempfile

@@ -6,8 +6,6 @@ The writers store at most 100 MB a second, and keep reading every fiftieth of th
 between the freed ones.
 """
 
-from __future__ import annotations
-
 import logging
 import multiprocessing
 import os

@@ -1,7 +1,5 @@
 """Servers that peers need, from Debian's packages `redis-server` and `nats-server`. Each runs until its block ends."""
 
-from __future__ import annotations
-
 import subprocess
 import tempfile
 import time

@@ -4,8 +4,6 @@ Memory is the PSS of all processes after each worker has read all values. CPU is
 come one at a time, less what the same pauses take without them.
 """
 
-from __future__ import annotations
-
 import re
 import tempfile
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """One of four hosts stutters under traffic. The exit code is 1 if that slows the others, or gives a wrong answer."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import random

@@ -1,7 +1,5 @@
 """Runs a module of the benchmark on this checkout or on a release, in a process that answers each line with JSON."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -4,8 +4,6 @@ Three hosts are linked by TLS. One writes 1 KB about every 20 ms, and another re
 writer uses the primary and the reader a replica of it, both without TLS. It needs Linux and two idle cores.
 """
 
-from __future__ import annotations
-
 import logging
 import multiprocessing
 import os

@@ -3,8 +3,6 @@
 Each version runs as `python -m tests.bench.write_rate SETUP`, which measures a round for each line of its input.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 import time

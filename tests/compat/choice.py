@@ -1,7 +1,5 @@
 """Which releases CI runs as real processes."""
 
-from __future__ import annotations
-
 import pytest
 
 

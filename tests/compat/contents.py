@@ -3,8 +3,6 @@
 The data folders in `data/` were written by `fill`. So it must not change: add a second function for new kinds.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import enum
 import uuid

@@ -5,8 +5,6 @@ from a peer and was killed, so it has a write-ahead log. Both have more values t
 `partial/` has the folder of a member of 0.2.0 that had given up knowing all keys.
 """
 
-from __future__ import annotations
-
 import shutil
 import sys
 import tempfile

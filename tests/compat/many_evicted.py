@@ -1,7 +1,5 @@
 """A program that leaves 12 MB of evicted values in the folder of its argument, with any release."""
 
-from __future__ import annotations
-
 import sys
 
 from crdtcache import Node

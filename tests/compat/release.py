@@ -1,7 +1,5 @@
 """Starts the programs of this folder with the package of a release, or with that of this checkout."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

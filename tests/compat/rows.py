@@ -1,7 +1,5 @@
 """Rows of the disk that use every column in each of its forms. As a program, it prints their bytes in hex."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from crdtcache.core.entry import Packed

@@ -3,8 +3,6 @@
 Its argument is a dict with the arguments of `Node`. Each line of input is an expression, and the answer is its `repr`.
 """
 
-from __future__ import annotations
-
 import ast
 import contextlib
 import sys

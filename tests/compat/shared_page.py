@@ -1,7 +1,5 @@
 """Prints the page that a visitor gets from a route that is shared by mistake. Its arguments are: FOLDER VISITOR."""
 
-from __future__ import annotations
-
 import sys
 
 from fastapi import FastAPI, Request

@@ -1,7 +1,5 @@
 """Writes values to an overflow store, or reads them. Its arguments are: write|read URL FOLDER SECRET."""
 
-from __future__ import annotations
-
 import sys
 
 from crdtcache import Node

@@ -1,14 +1,12 @@
 """Values of each kind. As a program it prints their bytes, which for a release go into `data/values-VERSION.txt`."""
 
-from __future__ import annotations
-
 import collections
 import dataclasses
 import enum
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from pathlib import PurePosixPath
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple, TypeVar
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
@@ -67,7 +65,7 @@ class Item(pydantic.BaseModel, extra="allow"):
     _client: object = pydantic.PrivateAttr()
 
 
-class Listing(pydantic.BaseModel, Generic[T]):
+class Listing[T](pydantic.BaseModel):
     items: list[T]
 
 

@@ -1,8 +1,6 @@
 """With the same handler with `scope="one"` everywhere, each event is handled once beside the last release."""
 # Only for a rolling upgrade with 0.13.0.
 
-from __future__ import annotations
-
 import sys
 from contextlib import ExitStack
 

@@ -1,8 +1,6 @@
 """Each replica and follower knows whether a process of 0.13.0 may run in its cluster."""
 # Only for a rolling upgrade with 0.13.0.
 
-from __future__ import annotations
-
 import pytest
 
 from tests.compat.release import TOP

@@ -1,7 +1,5 @@
 """Releases are ordered by their numbers. As text, "0.10.0" would come before "0.9.0"."""
 
-from __future__ import annotations
-
 import re
 
 from packaging.version import Version

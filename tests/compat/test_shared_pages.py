@@ -1,7 +1,5 @@
 """A page that a release has shared among visitors by mistake is not served after the upgrade."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.compat.release import TOP, output

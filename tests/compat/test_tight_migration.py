@@ -1,7 +1,5 @@
 """A migration drops no evicted value on a disk that has no room for a second copy of them."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from pathlib import Path

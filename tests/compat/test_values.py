@@ -1,7 +1,5 @@
 """The values that releases have stored still decode, and the releases can read those of this checkout."""
 
-from __future__ import annotations
-
 import pytest
 
 from crdtcache.core.entry import Packed

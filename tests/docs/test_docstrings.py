@@ -1,7 +1,5 @@
 """Each part of the public interface has an example in its docstring, and all examples of the package run."""
 
-from __future__ import annotations
-
 import doctest
 import importlib
 import inspect

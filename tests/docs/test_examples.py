@@ -1,7 +1,5 @@
 """Every example of every page runs as it stands, and prints what the page says."""
 
-from __future__ import annotations
-
 import contextlib
 import doctest
 import os

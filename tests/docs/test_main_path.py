@@ -1,7 +1,5 @@
 """The web apps of the manual's main path, as they stand there, serve two users on two hosts."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The pages are short and easy to reach, and their links, paths, tests and variables exist."""
 
-from __future__ import annotations
-
 import os
 import re
 

@@ -1,7 +1,5 @@
 """The reference pages list what the code has, and nothing else: arguments, calls, metrics, commands, conditions."""
 
-from __future__ import annotations
-
 import argparse
 import ast
 import inspect

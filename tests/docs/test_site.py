@@ -1,7 +1,5 @@
 """The reference of the site, as docs/reference.toml lists it, covers all that is public and nothing else."""
 
-from __future__ import annotations
-
 import dataclasses
 import inspect
 import re

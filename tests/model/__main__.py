@@ -3,8 +3,6 @@
 With CRDTCACHE_PURE_PYTHON=1, the nodes use the Python table.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import itertools

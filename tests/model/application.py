@@ -4,8 +4,6 @@ All its ways in reach the same entries: `node["item1:a"]`, `items["a"]`, `item("
 "item1:a" of Django and Redis. `page("a")` is a cached function that calls `item("a")`.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable
 from contextlib import contextmanager, suppress

@@ -1,7 +1,5 @@
 """Random arguments. An example has few keys and tags, so that its calls meet."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable
 from functools import cache

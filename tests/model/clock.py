@@ -1,7 +1,5 @@
 """A clock that the test moves forward for all its processes at once."""
 
-from __future__ import annotations
-
 import mmap
 import time
 from pathlib import Path

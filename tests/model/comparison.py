@@ -1,7 +1,5 @@
 """Makes each call in the product and in the model, and raises `Difference` unless the results agree."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import re

@@ -1,7 +1,5 @@
 """Gives the test the node inside a replica process, which no public call can make evict a chosen key."""
 
-from __future__ import annotations
-
 import threading
 from contextlib import suppress
 from functools import partial

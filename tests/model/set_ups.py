@@ -4,8 +4,6 @@ No result may depend on the speed of the machine. So time passes in whole hours,
 timeouts of the product are stretched. Between two steps of the clock, all calls count as made at the same moment.
 """
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path

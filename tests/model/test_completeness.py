@@ -4,8 +4,6 @@ If a test here fails for a new call, add a method of that name to the model in `
 itself, and its async version too. A call that concerns no entry goes into the lists below.
 """
 
-from __future__ import annotations
-
 import inspect
 
 import pytest

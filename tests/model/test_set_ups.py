@@ -1,7 +1,5 @@
 """A short, seeded run in each set-up. Each run is a process of its own, because it shifts the clock."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The manual world with followers. A stream is two queues of frames, which a test may also carry one by one."""
 
-from __future__ import annotations
-
 import random
 from collections import deque
 

@@ -4,8 +4,6 @@ It does not look at how the core decides. For each write it remembers which othe
 had accounted for; everything it asserts follows from that, from the clocks, and from what each replica shows.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Promises that stand or fall with one rule: scenarios that `test_ablations` plays with the rule and without it."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from crdtcache.core.entry import dead_entry, live_entry

@@ -5,8 +5,6 @@ missing, and are left out. "By digest" empties the logs first, so that no pull c
 find what differs. The differing entries themselves, in one message, are what every repair has to move.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from typing import NamedTuple

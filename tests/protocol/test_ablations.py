@@ -4,8 +4,6 @@ The table: rule, how it is switched off from outside (the core has no switches),
 promise is a test of another file, that test is it; the others stand here.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any

@@ -4,8 +4,6 @@
 tests below are those that stand nowhere else.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 from itertools import permutations

@@ -1,7 +1,5 @@
 """C9: a replica that has missed more than a log holds gets it in one repair, also while a job goes on writing."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import count
 

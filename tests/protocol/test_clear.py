@@ -1,7 +1,5 @@
 """D5: a clear is one number; what it covers is missing at once, everywhere it is known, and never comes back."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from crdtcache.core.clock import DriftVerdict

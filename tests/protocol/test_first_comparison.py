@@ -1,7 +1,5 @@
 """The comparison on a new link takes place soon, even if the peer is busy at first."""
 
-from __future__ import annotations
-
 import pytest
 
 from crdtcache.core.repair.anti_entropy import AntiEntropy

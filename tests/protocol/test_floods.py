@@ -1,7 +1,5 @@
 """A member that repeats itself: what a frame costs here, in work and in memory, stays in proportion to its bytes."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """What a follower and its upstream note about each other: keys, calls, siblings and members."""
 
-from __future__ import annotations
-
 import pytest
 
 from crdtcache.core.clock import COUNTER_BITS, NEVER

@@ -1,7 +1,5 @@
 """A follower whose clock is off by less than a replica would correct: its writes keep their order, and wake nobody."""
 
-from __future__ import annotations
-
 import pytest
 
 from crdtcache.followers.protocol.stream_and_lease import UpstreamLink

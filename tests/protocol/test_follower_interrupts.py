@@ -1,7 +1,5 @@
 """A signal handler raises at any place in a follower, as the soft time limit of a job does."""
 
-from __future__ import annotations
-
 import gc
 import socket
 import sys

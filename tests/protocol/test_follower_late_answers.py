@@ -1,7 +1,5 @@
 """An answer that has outlasted the lease waits for the next one, and must not hide what has happened since."""
 
-from __future__ import annotations
-
 import random
 
 from crdtcache.followers.protocol import messages

@@ -1,7 +1,5 @@
 """Single steps on the stream between a follower and its upstream."""
 
-from __future__ import annotations
-
 import pytest
 
 from crdtcache.core.entry import DEAD, GHOST, LIVE

@@ -1,7 +1,5 @@
 """An ack that has waited for the followers claims no more than its replica accounts for when it is sent."""
 
-from __future__ import annotations
-
 import pytest
 
 from sim.engine.manual import World

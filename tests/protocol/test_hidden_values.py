@@ -1,7 +1,5 @@
 """What a follower shows while the successor of its replica bootstraps."""
 
-from __future__ import annotations
-
 import pytest
 
 from crdtcache.core.map.internal_keys import TAG

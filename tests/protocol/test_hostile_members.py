@@ -3,8 +3,6 @@
 `python -m tests.fuzz` searches here for hours; see `tests/README.md`.
 """
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """A large value travels apart from its write: in parts, once to each region, and after all small writes."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import replace
 

@@ -4,8 +4,6 @@ Other systems name a time after which a returner is dangerous (a grace period fo
 what a delete had seen is answered GONE by whoever accounted for it, however long ago the delete itself was forgotten.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """What waits for members that were killed, and what it may take from the values (D2, F7)."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from sim.engine.manual import FAST, World

@@ -1,7 +1,5 @@
 """O1 to O5: whatever arrives is an offer, and there is one rule for it."""
 
-from __future__ import annotations
-
 import pytest
 
 from crdtcache.core.clock import Reading

@@ -1,7 +1,5 @@
 """V1 and V3: a process keeps the values that it uses, and a joiner takes over the order of its peer."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

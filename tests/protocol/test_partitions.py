@@ -1,7 +1,5 @@
 """What a partition must not do: undo a delete, end a session in use, or let expired entries crowd out values."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import product
 

@@ -1,7 +1,5 @@
 """Ways to go (D1 to D4) and memory limits (E2, E3)."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

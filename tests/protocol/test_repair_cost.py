@@ -1,7 +1,5 @@
 """A repair costs what differs, not what is held; replicas that are equal say so in two messages."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 

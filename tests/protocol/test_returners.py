@@ -4,8 +4,6 @@ In every schedule `y` returns after everybody has stopped waiting for it. It sti
 The tests watch each node after each frame: if its context covers the delete, it must not show the value.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """N18: the result of a worker's quick load gets no frame of its own, and an invalidation beats it all the same."""
 
-from __future__ import annotations
-
 import pytest
 
 from crdtcache.core.entry import DEAD, STATE

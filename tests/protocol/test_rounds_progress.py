@@ -1,7 +1,5 @@
 """F12: key GC goes on behind a slow link, and waits for a member that is slow to list its values."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """L7: which members are asked for an evicted value, and in how many steps."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

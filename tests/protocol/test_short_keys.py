@@ -1,7 +1,5 @@
 """I2: two entries of short keys can add the same hash to the digest. Replicas that differ in them do not look equal."""
 
-from __future__ import annotations
-
 import string
 
 import pytest

@@ -1,7 +1,5 @@
 """X1 to X5 with the default tuning: two regions, 160 ms apart, whose connections share one bottleneck."""
 
-from __future__ import annotations
-
 import dataclasses
 from itertools import cycle
 

@@ -1,7 +1,5 @@
 """The collection of the dead: when an entry may be forgotten, and what must stay known of it then."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """What becomes of a write at the limits on its way, which docs/design.md lists."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from crdtcache.core.entry import Version

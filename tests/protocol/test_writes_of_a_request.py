@@ -1,7 +1,5 @@
 """The few writes of a follower's request share a frame, in which each has a delta of its own."""
 
-from __future__ import annotations
-
 import pytest
 
 from crdtcache.core.wire.frames import decode

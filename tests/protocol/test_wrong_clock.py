@@ -1,7 +1,5 @@
 """A member whose clock is wrong keeps every repair from being complete; that may not become a habit of all others."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -3,8 +3,6 @@
 They work on text, so that `test_checks.py` can give each of them a violation and see it caught.
 """
 
-from __future__ import annotations
-
 import ast
 import functools
 import re

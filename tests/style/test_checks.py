@@ -1,7 +1,5 @@
 """Every style check, given a violation that it must catch and a neighbour that it must not."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -3,8 +3,6 @@
 A label alone is a good link but no explanation. A name may stand in the singular or in the plural.
 """
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The style rules, applied to every file, and what importing the package may load."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

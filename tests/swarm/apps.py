@@ -3,8 +3,6 @@
 `/work` runs the handler of a request, and `/stream` does so in the middle of its body. The other routes are pages.
 """
 
-from __future__ import annotations
-
 import io
 from contextlib import contextmanager
 

@@ -1,7 +1,5 @@
 """Plans in which the link between eu and us is bad, while the way over ap is clean."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from random import Random

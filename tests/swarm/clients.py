@@ -1,7 +1,5 @@
 """What the workloads share when they draw their requests: times, workers and entry points."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import cycle, product
 from math import inf

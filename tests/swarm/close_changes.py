@@ -1,7 +1,5 @@
 """Plans in which the changes of one key come within milliseconds, and the clocks are 20 to 200 ms off."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from random import Random

@@ -6,8 +6,6 @@ feature keeps undoing the state in which another fails (Groce et al., "Swarm Tes
 Each part has random numbers of its own, so a change of one workload leaves the rest of a plan as it was.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from random import Random

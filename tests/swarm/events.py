@@ -1,7 +1,5 @@
 """Plans around one event in the life of the manual's service: a bulk job, a full disk, or a join from a copy."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from random import Random

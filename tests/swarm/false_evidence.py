@@ -1,7 +1,5 @@
 """A rejecting firewall cuts off a host, until each side has seen all that it would see if the other had ended."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from tests.swarm.clients import Clients

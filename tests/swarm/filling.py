@@ -3,8 +3,6 @@
 Meanwhile, a few favourite values stay in use. They give the rate of needless misses enough keys to count.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from tests.swarm.clients import Clients, some

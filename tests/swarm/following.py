@@ -1,7 +1,5 @@
 """Plans with two replicas on hosts of their own, which serve no requests. The web hosts only follow them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import replace

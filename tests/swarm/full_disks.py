@@ -4,8 +4,6 @@ While a process of such a host runs, the real process may write no byte to any f
 writing, including those of SQLite. Files can still be made, renamed and removed.
 """
 
-from __future__ import annotations
-
 import resource
 from collections.abc import Iterator
 from contextlib import contextmanager

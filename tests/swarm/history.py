@@ -1,7 +1,5 @@
 """What the clients and the operator saw. The judges get nothing else, and never look into a node."""
 
-from __future__ import annotations
-
 from asyncio import CancelledError
 from dataclasses import dataclass
 from typing import Any, NamedTuple

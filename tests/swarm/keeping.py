@@ -3,8 +3,6 @@
 The manual lists rare races that lose such a value. They get no case here: `tally` counts the misses as a rate.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from math import inf
 

@@ -3,8 +3,6 @@
 A fault of another region exempts none of their checks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from tests.swarm.clients import AT_THE_END, Clients

@@ -1,7 +1,5 @@
 """Makes the requests and faults of a plan, and records what they did."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import itertools

@@ -1,7 +1,5 @@
 """Plans around the outage of a host's replica: a slow start under further faults, and a host without a neighbour."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from random import Random

@@ -1,7 +1,5 @@
 """What all processes of a run share: their configuration, the database and the true time."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Tries the swarm on another package: that of another checkout, or a copy to which a patch has added a fault."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

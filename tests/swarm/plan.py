@@ -1,7 +1,5 @@
 """All that decides a run: a set-up, and the requests and faults with their times in seconds."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import NamedTuple

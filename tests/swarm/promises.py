@@ -1,7 +1,5 @@
 """When the guarantees of the manual apply, by the set-up and the faults alone."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import cached_property
 from itertools import pairwise, product

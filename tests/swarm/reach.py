@@ -1,7 +1,5 @@
 """Measures which lines of the package a search executes."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import tempfile

@@ -1,7 +1,5 @@
 """The fault "reload": a server replaces its workers and lives on, as gunicorn does after SIGHUP."""
 
-from __future__ import annotations
-
 from crdtcache.testing import Simulation, sleep
 from crdtcache.testing.simulation.hosts import Worker
 from crdtcache.testing.simulation.steps import Fault

@@ -4,8 +4,6 @@ Requests at random times seldom meet those edges, and a later write of their key
 a key of its own. The workloads judge it like any other.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import product
 from typing import NamedTuple

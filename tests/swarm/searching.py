@@ -1,7 +1,5 @@
 """Runs many seeds, and decides whether they pass as a whole."""
 
-from __future__ import annotations
-
 import multiprocessing
 import os
 import secrets

@@ -1,7 +1,5 @@
 """The globals of the service under test. Each simulated process imports this module anew."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import sys

@@ -1,7 +1,5 @@
 """Plans in which one host is slow for so long that it leaves the in-sync set (docs/waiting.md)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from random import Random

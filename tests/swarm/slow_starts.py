@@ -3,8 +3,6 @@
 A folder is read as slowly as a large one. A folder copy and a bootstrap carry ballast over links of a limited rate.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from math import ceil

@@ -1,7 +1,5 @@
 """What happens to one key: it is made, changed once, and read. `scenes` decides when and where."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from tests.swarm.clients import Clients, entry_point_of

@@ -1,7 +1,5 @@
 """Plans in which the region keeps a healthy replica, and the cache may yet be in doubt. No user may pay for that."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from random import Random

@@ -1,7 +1,5 @@
 """Which plans have what a planted bug needs. The tests skip the others, so they are quick without a lucky seed."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from math import inf
 

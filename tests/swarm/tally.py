@@ -1,7 +1,5 @@
 """Adds up the checks of runs: how many were exempt, and how many needless misses there were."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """The faults that the swarm has found, each as a staged case."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Each rule rejects a history that breaks it, also beside a fault that does not explain it."""
 
-from __future__ import annotations
-
 from asyncio import CancelledError
 from dataclasses import replace
 

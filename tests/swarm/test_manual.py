@@ -1,7 +1,5 @@
 """The manual names a check of the swarm for each of its guarantees."""
 
-from __future__ import annotations
-
 import re
 
 from tests.swarm.patching import ROOT

@@ -1,7 +1,5 @@
 """The rate of needless misses bears the rare races that the manual admits, and still finds planted losses."""
 
-from __future__ import annotations
-
 import pytest
 
 from crdtcache.followers.protocol.follower import Follower

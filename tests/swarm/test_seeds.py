@@ -1,7 +1,5 @@
 """Seeds of the swarm are clean, and find each planted bug. A subprocess keeps them from the suite's Django."""
 
-from __future__ import annotations
-
 import difflib
 import re
 import shutil

@@ -3,8 +3,6 @@
 Pages have routes of their own. Any other request brings its handler along, as `WORK`, and the route `/work` runs that.
 """
 
-from __future__ import annotations
-
 import asyncio
 import io
 import sys

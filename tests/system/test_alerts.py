@@ -3,8 +3,6 @@
 All faults run side by side, each as a job of its own. Of the rules, only the `for` is shortened.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

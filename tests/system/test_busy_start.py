@@ -1,7 +1,5 @@
 """A start that a busy machine delays does not fail, unless its caller has set a limit."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 

@@ -3,8 +3,6 @@
 FULL_SIZES=1 runs it for 30 s instead of 3.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import os

@@ -1,7 +1,5 @@
 """`crdtcache.connect()` returns a started node with the entries of its peers, however a program calls it."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

@@ -1,7 +1,5 @@
 """Crawlers begin more of Django's sessions than fit, and never come back. Idle users stay logged in."""
 
-from __future__ import annotations
-
 import itertools
 import time
 

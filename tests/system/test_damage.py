@@ -1,7 +1,5 @@
 """Damage is a miss: it ends no process, and it does not stop the saving."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sqlite3

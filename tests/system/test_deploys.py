@@ -1,7 +1,5 @@
 """Rolling deploys of real processes: 3 pods with 2 workers each, the pods 80 ms apart. DEPLOYS=50 runs more of them."""
 
-from __future__ import annotations
-
 import os
 import sys
 import time

@@ -1,7 +1,5 @@
 """Processes that are killed while they write: with `durability="safe"`, no write is lost that was acknowledged."""
 
-from __future__ import annotations
-
 import os
 import random
 import shutil

@@ -1,7 +1,5 @@
 """The recommended set-up from end to end. CI runs this on every Python, also on portable builds such as conda's."""
 
-from __future__ import annotations
-
 import os
 import sys
 import tempfile

@@ -1,7 +1,5 @@
 """A node inside another program: its workers, signals and exit, and hosts such as gevent and uWSGI."""
 
-from __future__ import annotations
-
 import signal
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """A full cache of real nodes is deployed and scaled in, and its users stay logged in."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 
 import pytest

@@ -1,7 +1,5 @@
 """While sessions fit their share of the cache, no other value ends one before its TTL."""
 
-from __future__ import annotations
-
 import pytest
 
 from crdtcache import Node

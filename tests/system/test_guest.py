@@ -1,7 +1,5 @@
 """A node leaves its host process alone, and speaks on stderr only if nobody else listens."""
 
-from __future__ import annotations
-
 import ast
 import re
 import runpy

@@ -1,7 +1,5 @@
 """A replica that was killed and replaced does not count as a host that `confirm="all"` cannot reach."""
 
-from __future__ import annotations
-
 import pytest
 
 from crdtcache.testing import Simulation, sleep

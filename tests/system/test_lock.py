@@ -1,7 +1,5 @@
 """`Node.lock` has one holder at a time, in threads and event loops, and no way out of its block keeps it."""
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 import sys

@@ -1,7 +1,5 @@
 """Workers of two regions contend for locks and codes, in virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 

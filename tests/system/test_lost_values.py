@@ -1,7 +1,5 @@
 """A key whose evicted value no node has is absent for all calls, except for a confirmed `add`."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

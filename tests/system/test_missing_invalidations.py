@@ -1,7 +1,5 @@
 """`partition_ttl` bounds a revocation that is stuck or lost, and costs a healthy cluster no hits. In virtual time."""
 
-from __future__ import annotations
-
 import random
 from contextlib import contextmanager
 

@@ -4,8 +4,6 @@ pyright is no dependency of the tests, because it fetches its own program when i
 (`pip install pyright && pyright --version`), it is asked too.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

@@ -1,7 +1,5 @@
 """A caller waits for one run of another, in the production set-up and in virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from contextlib import contextmanager, suppress

@@ -1,7 +1,5 @@
 """Q4: a lock or a used code outlasts a conflict that arrives after the replica of its winner has gone."""
 
-from __future__ import annotations
-
 import pytest
 
 from crdtcache.contrib._shared.first_use import FirstUse

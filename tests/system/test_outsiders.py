@@ -1,7 +1,5 @@
 """A process that is outside its cluster does not succeed with a change that reaches nobody."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

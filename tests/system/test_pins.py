@@ -1,7 +1,5 @@
 """10,000 pins and locks survive ten times `max_bytes`, a rolling deploy and a restart from disk."""
 
-from __future__ import annotations
-
 import itertools
 
 import pytest

@@ -3,8 +3,6 @@
 These are the short proofs. Behind each stand harder ones, which that page names beside them.
 """
 
-from __future__ import annotations
-
 import itertools
 import random
 import time

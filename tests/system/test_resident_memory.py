@@ -1,7 +1,5 @@
 """The memory of removed values goes back to the system. `tests.bench.resident` measures the peaks at full size."""
 
-from __future__ import annotations
-
 import platform
 
 import pytest

@@ -1,7 +1,5 @@
 """Nothing is lost when processes restart: real nodes with a `path=`, as a service would use them."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from pathlib import Path

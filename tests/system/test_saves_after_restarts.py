@@ -1,7 +1,5 @@
 """A new worker takes an old value from `put`, unless a tag may have been invalidated since."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

@@ -1,7 +1,5 @@
 """A clear covers all results of the cluster, or raises, also in a process that has just started."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

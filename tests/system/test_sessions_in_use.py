@@ -1,7 +1,5 @@
 """Sessions in use survive a heal and the crash of a region, in full caches of the production set-up."""
 
-from __future__ import annotations
-
 import pytest
 
 from crdtcache.contrib.sessions import Sessions

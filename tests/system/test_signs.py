@@ -1,7 +1,5 @@
 """What the log and `status` tell an operator of a clear, and of a host that is alone."""
 
-from __future__ import annotations
-
 import re
 import socket
 

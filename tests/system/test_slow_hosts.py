@@ -1,7 +1,5 @@
 """A slow host costs the others nothing, and still sees what they have confirmed. The swarm tries other orders."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

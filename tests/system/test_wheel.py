@@ -1,7 +1,5 @@
 """What people install: the wheel holds `crdtcache` only, needs five packages, and works away from the checkout."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

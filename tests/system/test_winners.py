@@ -1,7 +1,5 @@
 """Of simultaneous calls that store a missing key, one wins: in a region, or with `confirm="all"` anywhere."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor

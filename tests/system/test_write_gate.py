@@ -1,7 +1,5 @@
 """Every kind of write passes the `WriteGate`, in a worker and in a replica, and is refused there without room."""
 
-from __future__ import annotations
-
 import inspect
 from contextlib import suppress
 

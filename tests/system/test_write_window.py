@@ -1,7 +1,5 @@
 """A bulk writer keeps the pace of its region, and loses nothing. Whole hosts run in virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

@@ -3,8 +3,6 @@
 A line that must be refused carries an ignore; mypy tells when it is not needed.
 """
 
-from __future__ import annotations
-
 from typing import Any, assert_type
 
 import crdtcache

@@ -5,8 +5,6 @@ started, because it supplies the source of a release. And the second run of a te
 connects them by sockets; it has the mark `slow`.
 """
 
-from __future__ import annotations
-
 import sys
 import threading
 import time

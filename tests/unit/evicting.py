@@ -1,7 +1,5 @@
 """For tests that evict a value and count on its absence. A second copy that is still on its way would bring it back."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from crdtcache.testing.local_cluster import _QUICK

@@ -1,7 +1,5 @@
 """A caller's mistake raises a `CrdtCacheError` that is also the built-in error for that kind of mistake."""
 
-from __future__ import annotations
-
 import pickle
 from datetime import date
 

@@ -1,7 +1,5 @@
 """Gets the values that the copy of a folder lacks, for `crdtcache backup`. Those of peers do not enter the memory."""
 
-from __future__ import annotations
-
 from base64 import b64decode, b64encode
 from functools import partial
 from typing import Any, Final

@@ -4,8 +4,6 @@ A namespace ends at a colon, and one write clears it. A group may end anywhere, 
 keys are listed and deleted one by one. The functions get `Reader.known_keys`, which includes evicted values.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator

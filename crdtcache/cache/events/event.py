@@ -1,9 +1,7 @@
 """Describes one change of a key or a peer to the application's handlers and loops."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import Literal, TypeAlias
+from typing import Literal
 
 from crdtcache.cache.special_tag_versions import PLACEHOLDER
 from crdtcache.config.times_and_sizes import MISSING
@@ -13,13 +11,11 @@ from crdtcache.core.events import Event as Outcome
 from crdtcache.core.wire.messages import Hello, MemberRecord
 from crdtcache.values.format import decode
 
-Kind: TypeAlias = Literal[
-    "set", "deleted", "expired", "evicted", "overwritten", "peer_up", "peer_down", "peer_gone", "lost"
-]
+type Kind = Literal["set", "deleted", "expired", "evicted", "overwritten", "peer_up", "peer_down", "peer_gone", "lost"]
 CHANGES = ("set", "deleted", "expired", "evicted", "overwritten")
 KINDS = (*CHANGES, "peer_up", "peer_down", "peer_gone", "lost")
 """Every kind that `on` knows, see `Event`."""
-Scope: TypeAlias = Literal["every", "one"]
+type Scope = Literal["every", "one"]
 _EVENT_BYTES = 300  # the estimated memory of an event, without its values
 # Only one node sees each of these events, so it handles them even with `scope="one"`.
 LOCAL_KINDS = ("evicted", "overwritten", "lost")
@@ -119,8 +115,8 @@ class Event:
         return f"<Event {self.kind} {subject}{' remote' if self.remote else ''}>"
 
 
-Handler: TypeAlias = Callable[[Event], object]
-Prefix: TypeAlias = str | bytes | tuple[Key, ...]
+type Handler = Callable[[Event], object]
+type Prefix = str | bytes | tuple[Key, ...]
 
 
 def _stored(entry: Entry | None) -> object:

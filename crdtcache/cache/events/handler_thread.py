@@ -7,8 +7,6 @@ Decision: one thread and one order for all events, those of own changes included
 the thread that wrote: then a handler can block a request or the network, and two threads can swap two events.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 import time

@@ -4,8 +4,6 @@ The buffer of a watch is filled by the writers themselves, so a handler that blo
 lock: a finalizer may write in the middle of any line here, and would wait for itself.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Keeps a lock held while its `with` block runs: renews it, notices its loss, and gives its fencing token."""
 
-from __future__ import annotations
-
 import logging
 import os
 from collections.abc import Callable

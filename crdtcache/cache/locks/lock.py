@@ -3,8 +3,6 @@
 `lock_entry` has the rules of its entry, and `held_lock` what happens during its block. `named_lock` chooses its key.
 """
 
-from __future__ import annotations
-
 import threading
 import weakref
 from collections.abc import Callable, Iterator

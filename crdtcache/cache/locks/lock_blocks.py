@@ -8,8 +8,6 @@ Refused: a weak reference to the lock, which a module or a traceback may keep fo
 outlives a job, and the block of a generator outlives the pool's thread in which it began.
 """
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Callable
 from contextvars import ContextVar
@@ -64,7 +62,7 @@ class _Exit:
         return end
 
 
-def ends_block(method: F) -> F:
+def ends_block[F: Callable[..., Any]](method: F) -> F:
     """Decorates the `__exit__` or `__aexit__` of a lock."""
     return cast("F", _Exit(method))
 

@@ -1,7 +1,5 @@
 """Gives the entry of a lock a key of its own, so that a lock and a value may have the same name."""
 
-from __future__ import annotations
-
 from functools import cached_property
 from typing import Any
 

@@ -7,8 +7,6 @@ Decision: a thread for each node, and not one for the process. A renewal waits f
 delay the locks of another cache. The locks that are due together share that wait.
 """
 
-from __future__ import annotations
-
 import heapq
 import itertools
 import logging

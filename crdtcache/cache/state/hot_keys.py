@@ -7,8 +7,6 @@ Decision: a countdown in `get`. Refused: to note the lookups that follow a timer
 the timer nearly always finds it idle, and sees only the beginning of the next request.
 """
 
-from __future__ import annotations
-
 import time
 from heapq import nlargest
 from operator import itemgetter

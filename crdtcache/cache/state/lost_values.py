@@ -9,8 +9,6 @@ Decision: the record is local and brief. A member behind a partition, or the cac
 back, so the ghost is not deleted.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from crdtcache.core.entry import GHOST, STATE, Entry, Key, is_guard, is_pinned, lacks_tag_versions

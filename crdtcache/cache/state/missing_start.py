@@ -1,7 +1,5 @@
 """Notices that a node with peers is in use although nobody has started it. Its calls then work on a private copy."""
 
-from __future__ import annotations
-
 import logging
 from math import inf
 from typing import Final

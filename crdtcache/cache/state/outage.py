@@ -12,8 +12,6 @@ Four rules hold for every call in an outage. `tests/system/outages/` takes each 
 4. Every wait for the end of an outage is `Outage.wait`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from math import inf
 from typing import Final

@@ -4,8 +4,6 @@ The middleware, sessions and adapters go on after such a wait, because a silent 
 only `status()` and the metrics can tell that another host may have served an old value.
 """
 
-from __future__ import annotations
-
 from math import inf
 from typing import Final
 

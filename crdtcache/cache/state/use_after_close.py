@@ -1,7 +1,5 @@
 """Notices that a node is still in use after it has left its cluster. Its calls then work, but on a private copy."""
 
-from __future__ import annotations
-
 import logging
 from typing import Final
 

@@ -12,8 +12,6 @@ Decision: one window from end to end, at the writer. Refused: a limit on each qu
 full, and a request's write would wait behind them in the sockets.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import suppress

@@ -7,8 +7,6 @@ An alias with the option NAMESPACE is to its cluster what a database is to a Red
 and the memory, and has keys and a `clear()` of its own.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Mapping
 from contextlib import suppress
@@ -81,7 +79,7 @@ def has_wrong_alias() -> bool:
     try:
         for alias in own_aliases():
             _ = caches[alias]._first_use  # noqa: SLF001 - of a backend of ours, or of a bridge
-    except (ConfigError, ImproperlyConfigured, ImportError):
+    except ConfigError, ImproperlyConfigured, ImportError:
         return True
     return False
 

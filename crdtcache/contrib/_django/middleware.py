@@ -1,7 +1,5 @@
 """Django's middleware: the readiness probe, and the wait by which a user reads their own writes on any host."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from typing import Any

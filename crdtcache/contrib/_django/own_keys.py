@@ -1,7 +1,5 @@
 """Tells which keys belong to an alias, so that its `clear()` leaves all others alone."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from itertools import takewhile

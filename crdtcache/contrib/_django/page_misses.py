@@ -4,8 +4,6 @@
 once, and then stores the list and the page in this order. So the miss of the list stands for both.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from crdtcache.process import noted_misses

@@ -1,7 +1,5 @@
 """Tells where an alias keeps the results of functions and pages. Tests change `CACHES`, so each call asks anew."""
 
-from __future__ import annotations
-
 import logging
 from contextlib import ExitStack
 from functools import cache

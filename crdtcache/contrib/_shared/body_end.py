@@ -3,8 +3,6 @@
 A client that knows the Content-Length has the whole response with its last byte, although the producer may go on.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 

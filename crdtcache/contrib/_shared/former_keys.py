@@ -8,8 +8,6 @@ deleted, because another service may own the key.
 """
 # Only for a rolling upgrade with 0.13.0, and for its stored values: this file, and all uses of `FormerKeys`.
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, Final
 

@@ -16,8 +16,6 @@ Decision: a follower admits its first share of a client's hits without asking it
 bound, and a round trip for each new client would cost more than Redis does.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import threading

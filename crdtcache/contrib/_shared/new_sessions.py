@@ -4,8 +4,6 @@ Django saves a session twice if a view calls `create()` or logs a user in. If th
 crawlers would displace those of idle users (`core.table.sessions`).
 """
 
-from __future__ import annotations
-
 from contextvars import ContextVar
 from typing import Final, NamedTuple
 

@@ -8,8 +8,6 @@ A silent overflow store or disk affects only evicted values, which may be lost i
 for it, and all others miss at once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import lru_cache
 from math import inf

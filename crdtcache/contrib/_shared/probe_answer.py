@@ -1,7 +1,5 @@
 """The middleware's own responses: to a readiness probe, and to a request whose changes no replica has confirmed."""
 
-from __future__ import annotations
-
 import logging
 import sys
 import threading

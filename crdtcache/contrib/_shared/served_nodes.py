@@ -1,7 +1,5 @@
 """Decides which nodes of the process a middleware or a probe looks after."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from crdtcache import Node

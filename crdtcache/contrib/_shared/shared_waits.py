@@ -1,7 +1,5 @@
 """Lets the requests that end in one iteration of an asyncio loop share one wait for the region, and so its frames."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from crdtcache.cache.interfaces.cluster_view import Reach, Skips

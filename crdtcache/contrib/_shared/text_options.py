@@ -1,7 +1,5 @@
 """Reads the options of an adapter that are given as text, as in an ini file, the way that variables are read."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import lru_cache

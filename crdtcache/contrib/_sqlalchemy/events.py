@@ -5,8 +5,6 @@ session has rows. SQLAlchemy raises if an event gets a listener while it fires, 
 flush may well call `attach`, or run in another thread just then.
 """
 
-from __future__ import annotations
-
 import functools
 import threading
 import traceback

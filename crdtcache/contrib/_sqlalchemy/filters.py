@@ -1,7 +1,5 @@
 """Marks the objects whose collections a query may have filtered. Such a collection looks like an outdated one."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, Final
 

@@ -7,12 +7,10 @@ Decision: it reads the tokens that the driver gets, and not SQLAlchemy's tree. A
 neither a tree nor a result, and would then count as a lock of all rows.
 """
 
-from __future__ import annotations
-
 import itertools
 import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 _NAME: Final = r"""(?:\w+|"[^"]*"|`[^`]*`|\[\w+\]|\*)"""
 _TOKEN: Final = re.compile(
@@ -41,7 +39,7 @@ class _Constant(NamedTuple):
 
 
 #: Words in lower case, signs and constants. What stands in parentheses is one token, a list.
-_Tokens: TypeAlias = "list[Any]"
+type _Tokens = list[Any]
 
 
 class _UnknownForm(Exception):
@@ -75,7 +73,7 @@ class LockedTables:
         if _UNREADABLE.isdisjoint(token for token in tokens if isinstance(token, str)):
             try:
                 self.sources = _sources_of(_nested(iter(tokens)), result)
-            except (_UnknownForm, RecursionError):
+            except _UnknownForm, RecursionError:
                 self.sources = None
 
 

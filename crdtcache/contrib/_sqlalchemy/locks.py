@@ -3,8 +3,6 @@
 Only the objects of those rows may get a newer `version_id_col` or collection.
 """
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Collection
 from functools import cached_property

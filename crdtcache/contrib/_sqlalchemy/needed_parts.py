@@ -3,8 +3,6 @@
 If one is missing, no mapped object is cached, so there is nothing to correct. The loss of any other part raises.
 """
 
-from __future__ import annotations
-
 import functools
 from typing import Final
 

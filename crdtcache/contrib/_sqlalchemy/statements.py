@@ -1,7 +1,5 @@
 """Tells plain reads from the statements that may lock or write. What is not recognized is no plain read."""
 
-from __future__ import annotations
-
 import enum
 import functools
 import re

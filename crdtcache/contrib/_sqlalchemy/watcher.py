@@ -7,8 +7,6 @@ set up all its events, which takes half as long as a quick query. A transaction 
 done anything.
 """
 
-from __future__ import annotations
-
 import weakref
 from typing import Any, ClassVar, Final
 

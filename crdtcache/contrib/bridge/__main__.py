@@ -1,7 +1,5 @@
 """`python -m crdtcache.contrib.bridge`: copies a site's keys between Redis and crdtcache, and judges the move."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import sys

@@ -1,7 +1,5 @@
 """Makes one cache of a bridge equal to the other while the site runs. Each function yields the outcomes of a batch."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections import Counter

@@ -7,8 +7,6 @@ The alias has the settings of `crdtcache.contrib.django.CrdtCache`, and these:
     COMPARE  the share of the reads from Redis that is compared with crdtcache; default: 0.01
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterable, Iterator, Mapping

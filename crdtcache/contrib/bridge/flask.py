@@ -7,8 +7,6 @@ The configuration has the settings of `crdtcache.contrib.flask.CrdtCache`, the f
     CACHE_BRIDGE_COMPARE  the share of the reads from Redis that is compared with crdtcache; default: 0.01
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from operator import methodcaller

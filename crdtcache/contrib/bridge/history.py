@@ -8,8 +8,6 @@ Tombstones last only minutes, and a rollback may come weeks later. So there are 
   has the canary, but has not seen those writes. If the hash has lost its note of the copy, Redis has lost keys.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from typing import Any, Final

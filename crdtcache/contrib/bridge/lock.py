@@ -1,7 +1,5 @@
 """django-redis's `cache.lock` for a bridge that reads crdtcache: it is taken in both caches (rule 3 of `both.py`)."""
 
-from __future__ import annotations
-
 from typing import Any, Self
 
 from crdtcache.contrib.lock import Lock, LockError

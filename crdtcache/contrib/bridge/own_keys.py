@@ -4,8 +4,6 @@ Decision: a test key shows whether another alias uses the same database. Its set
 many names.
 """
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress

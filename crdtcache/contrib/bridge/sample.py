@@ -1,7 +1,5 @@
 """Compares a fresh sample of Redis's keys with crdtcache. The site's own reads never show the keys of idle users."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from collections.abc import Iterable

@@ -3,8 +3,6 @@
 A *name* is a stored key without the prefix that all keys of its cache have. A key has the same name in both caches.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Callable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Decides from the evidence of a bridge whether its site can begin to read crdtcache."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from typing import Final

@@ -1,7 +1,5 @@
 """PyInstaller finds the hook in this folder by the entry point `pyinstaller40`. Applications need no option."""
 
-from __future__ import annotations
-
 
 def hook_dirs() -> list[str]:
     """The folders with hooks."""

@@ -1,7 +1,5 @@
 """The modules that are imported by name at their first use, and the page of the dashboard."""  # noqa: N999 - PyInstaller's name
 
-from __future__ import annotations
-
 import pkgutil
 from pathlib import Path
 

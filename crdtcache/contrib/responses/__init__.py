@@ -21,8 +21,6 @@ Here middleware, dependencies and hooks also run before a hit, and nothing that 
 `loading.functions.shown_results` ends a page together with the cached results that it shows.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Unpack

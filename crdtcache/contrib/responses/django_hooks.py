@@ -4,8 +4,6 @@ Decision: Django's handler is wrapped, because no signal has the request before 
 and cookies are still parsed at their first use, since a middleware may change `META` before that.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable
 from contextlib import ExitStack

@@ -4,8 +4,6 @@ Decision: in a class-based view, that is always the handler `get`, wherever the 
 framework check permissions in `dispatch`, and a hit must not skip that.
 """
 
-from __future__ import annotations
-
 import functools
 import inspect
 import linecache

@@ -6,8 +6,6 @@ user out without changing their session.
 Decision: a `Response` of Django REST framework is stored as its data, because its view still has to finalize it.
 """
 
-from __future__ import annotations
-
 import functools
 import sys
 from collections.abc import Iterator

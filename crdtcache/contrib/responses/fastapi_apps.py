@@ -4,8 +4,6 @@ Middleware often sets `no-store` only if an answer has no Cache-Control yet, so 
 Starlette has no hook there, and a decorator learns its app only during the first request.
 """
 
-from __future__ import annotations
-
 import functools
 import sys
 from collections.abc import Awaitable, Callable

@@ -4,8 +4,6 @@ Decision: FastAPI itself is asked, by letting it look for its parameters in a re
 underscores then count as they do in its release.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final, get_args
 

@@ -4,8 +4,6 @@ Decision: FastAPI itself does that, in a stand-in route with the same settings. 
 releases, and a copy that missed a setting could show a field that `response_model` hides.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """One request to a route of FastAPI: from the route's result to a page, and from a page to the response."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress

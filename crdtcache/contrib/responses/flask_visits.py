@@ -5,8 +5,6 @@ rendered. The code above may render or filter it, and Flask-RESTful and flask-sm
 unfiltered. The headers of the cache are then added to the final response, by `after_this_request`.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -66,7 +64,7 @@ class ViewVisit(Visit):
         if rest:
             try:
                 head = current_app.make_response(("", *rest))
-            except (AttributeError, TypeError, ValueError):
+            except AttributeError, TypeError, ValueError:
                 self.obstacle = "returns a tuple that Flask cannot render; put cached_view above what renders it"
                 return
             self.status, headers = head.status_code or 200, _headers_of(head)

@@ -7,8 +7,6 @@ Decision: an id of a request or a trace counts only if the route reads what the 
 has a hook that logs such an id, and none of its pages could ever hit.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Collection, Iterator, MutableMapping
 from typing import Any

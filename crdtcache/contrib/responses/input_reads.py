@@ -4,8 +4,6 @@ Decision: reads are noticed at their source. For the time of a miss, the request
 or ASGI scope, and of its cookies. A lookup by name counts for that name. Any other use counts for all that they hold.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager

@@ -3,8 +3,6 @@
 A name that these lists lack only costs hits, because it stays in the key. A `*` stands for any text.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable
 from typing import Final

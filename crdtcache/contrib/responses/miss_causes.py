@@ -1,7 +1,5 @@
 """Finds out why a route rarely hits, by comparing each miss with the previous request for its path."""
 
-from __future__ import annotations
-
 import threading
 from collections import Counter
 from typing import Final, NamedTuple

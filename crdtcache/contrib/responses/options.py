@@ -1,7 +1,5 @@
 """The options of `cached_response` and `cached_view`, checked and applied to one route."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Collection, Mapping
 from typing import Any, TypedDict

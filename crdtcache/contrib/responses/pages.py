@@ -1,7 +1,5 @@
 """The rules of HTTP for a stored answer: whether it may serve others, its ETag and age, and when it becomes a 304."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple

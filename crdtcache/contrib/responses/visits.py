@@ -1,7 +1,5 @@
 """Runs a route for one request, and notes all that decides whether its answer may serve another request."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Callable, Collection, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext

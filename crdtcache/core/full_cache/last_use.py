@@ -10,8 +10,6 @@ cache would keep it, and a hot value would look cold. So values also age with th
 and in a full cache with time.
 """
 
-from __future__ import annotations
-
 from array import array
 from collections.abc import Iterable, Iterator, MutableSequence
 from heapq import merge
@@ -90,7 +88,7 @@ class LastUse:
             self._promotions += promoted
             self._record_promoted(promoted, head, reading)
         # Most frames of peers leave the head as it was. Equality would compare text with bytes, which `-bb` forbids.
-        if len(head) != len(self._head) or not all(map(is_, head, self._head)):
+        if len(head) != len(self._head) or not all(map(is_, head, self._head, strict=False)):
             self._record_head(head)
         self._limit_use_times(reading.wall_ms)
         self._head = head

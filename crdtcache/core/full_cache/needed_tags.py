@@ -8,8 +8,6 @@ Decision: tags are not flagged as sessions. They would take two thirds of that s
 sessions have ended. An evicted tag works as well, and does not count towards `maxsize`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 import msgpack
@@ -36,5 +34,5 @@ def _tags_in(envelope: Packed) -> list[Key]:
         check_heads(body)
         _, _, tag_versions = msgpack.unpackb(body, use_list=False)
         return [key for key, _, _ in tag_versions if is_key(key)]
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         return []

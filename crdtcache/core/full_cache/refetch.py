@@ -10,8 +10,6 @@ the members are not asked for it before another one is connected. Refused: to as
 have. Then each node would refetch what it has just evicted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from crdtcache.core.entry import GHOST, STATE, Key

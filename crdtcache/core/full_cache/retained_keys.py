@@ -10,8 +10,6 @@ the oldest, which have outlived earlier rounds because somebody named them. So t
       | retained | trimmed, left to right | retained |    new keys    |
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from typing import Final
 

@@ -13,8 +13,6 @@ single versions happen to fill a gap. Refused: a version vector that absorbs its
 without a complete log promises deltas that the replica cannot make.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Collection, Iterable, Mapping
 from itertools import compress
@@ -174,7 +172,7 @@ class Context:
     def frontiers(self, sent: Mapping[int, int] = MappingProxyType({})) -> list[Frontier]:
         """The frontier of each known origin, omitting each that equals the one in `sent`, which the peer has."""
         frontier, lasts = self.frontier, self.last
-        moved = compress(frontier.items(), map(ne, frontier.values(), map(sent.get, frontier)))
+        moved = compress(frontier.items(), map(ne, frontier.values(), map(sent.get, frontier), strict=False))
         return [(origin, lasts.get(origin, 0), now) for origin, now in moved]
 
     def lasts(self, after: int) -> int:

@@ -10,8 +10,6 @@ Decision: a process begins another register if its own one has been idle for hal
 long. The old one may have been folded, or removed by a delete that is forgotten already.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from crdtcache.core.clock import COUNTER_BITS, Reading

@@ -12,8 +12,6 @@ Decision: it ends only the version that it stores. Refused: a new delete, which 
 are on their way. Refused: a short life for each result that follows a change, which doubles the loads of a hot key.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import OrderedDict
 from collections.abc import Iterator, Mapping

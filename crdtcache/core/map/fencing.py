@@ -9,8 +9,6 @@ base, describes that. Replicas pass the greatest base on, so all turn the same s
 Refused: a floor for each node. Two nodes that take turns would count up from different floors.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from crdtcache.core.clock import STEP

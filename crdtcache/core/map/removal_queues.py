@@ -4,8 +4,6 @@ By the rule of expiry (D2), an expired entry is only hidden while another node m
 becomes a tombstone, as a deleted one does at once.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Iterator, Mapping
 from itertools import chain, islice

@@ -22,8 +22,6 @@ Decision: records that a linked region still lacks outlive the cap, up to `BACKL
 values.
 """
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence

@@ -23,8 +23,6 @@ Decision: reserve only after a conflict. Refused: an entry for each region from 
 and the memory of all locks and codes, and every delete would have to find those entries.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from typing import Final, NamedTuple, Protocol
 
@@ -346,7 +344,7 @@ class Reservations:
             return
         try:
             content = msgpack.unpackb(entry[VALUE], use_list=False)
-        except (ValueError, TypeError):
+        except ValueError, TypeError:
             return
         match name, content:
             case (_, int(stamp), int(origin)), (key, int(hashed), *_) if is_key(key):

@@ -1,7 +1,5 @@
 """Keeps an old row from a lagging source (A5), such as a database replica, from being cached for a whole TTL."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple, Protocol
 

@@ -16,8 +16,6 @@ restarts or is killed evicts nothing.
 Decision: another touch, not another merge rule. All replicas then come to the same entry as for any touch.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from crdtcache.core.clock import COUNTER_BITS, stamp_ms

@@ -23,8 +23,6 @@ drops that correction if this brings the two clocks closer. Otherwise they would
 Source: the error of an offset is half the round trip, as in Cristian (1989).
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from crdtcache.core.clock import MS, Reading

@@ -1,7 +1,5 @@
 """Tells how many hosts a name stands for. Its IPv4 and its IPv6 addresses are two ways to the same hosts."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

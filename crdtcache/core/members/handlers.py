@@ -4,8 +4,6 @@ A topic is the hash of a kind of event and a prefix. The events of a topic are s
 announced it. The rule is "deputy" (N17).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Final
 

@@ -7,8 +7,6 @@ Decision: distances. Refused: a flag that is passed on, which replicas in a ring
 """
 # Only for a rolling upgrade with 0.13.0: this file, and all uses of `old_nodes` and `may_run_0_13`.
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Final
 

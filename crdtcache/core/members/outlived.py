@@ -7,8 +7,6 @@ Decision: a clear (D5) at the folder's stamp. Refused: to forget the entries her
 before the last host is back. The writes since that stamp stay.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Final
 

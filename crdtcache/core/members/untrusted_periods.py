@@ -3,8 +3,6 @@
 The rules are "untrusted period" (B2) and "given up" (B3).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

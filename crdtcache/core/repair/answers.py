@@ -7,8 +7,6 @@ and may change while they wait. The size of the queue is counted: a peer that re
 link.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 

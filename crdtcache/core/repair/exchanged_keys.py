@@ -4,8 +4,6 @@ Decision: the 64-bit hashes of the keys, packed by the groups of the digest. A r
 all its keys, and a dict would take ten times the memory. The digest itself relies on hashes of that size.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Sequence
 from struct import Struct

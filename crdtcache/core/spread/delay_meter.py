@@ -1,7 +1,5 @@
 """Measures how long a replica waits for answers from its region, so that it can tell if it is a slow host (W9)."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable
 from dataclasses import dataclass, field

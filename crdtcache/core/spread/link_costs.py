@@ -18,8 +18,6 @@ Sources: the least delay of an interval shows a standing queue, as in CoDel (Nic
 detected by a cumulative sum of log-likelihood ratios (CUSUM; Page, 1954).
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Iterable

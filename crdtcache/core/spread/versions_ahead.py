@@ -6,8 +6,6 @@ Versions cost bytes and triple the work of the receiver. Without limits on both 
 that is half in use never recovers. Where a limit holds them back, deletes still overtake by themselves.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice
 

@@ -13,8 +13,6 @@ It knows no peer, context or tombstone rule.
     merkle_digest          the checksums by which replicas compare their maps
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from crdtcache.core.table.python_table import PythonTable

@@ -3,8 +3,6 @@
 The groups shrink when keys are removed.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from crdtcache.core.entry import Key

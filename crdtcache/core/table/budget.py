@@ -1,8 +1,6 @@
 """Counts the memory that a table takes, to tell when one of its two limits (E3) is exceeded."""
 # ruff: noqa: D102 - `Budget` documents the methods
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Sequence, Sized
 from typing import Final, cast

@@ -1,7 +1,5 @@
 """Keeps the keys in the order of their expiry, so that finding the expired ones takes no scan of the others."""
 
-from __future__ import annotations
-
 import heapq
 from abc import ABC, abstractmethod
 from collections.abc import Callable

@@ -13,8 +13,6 @@ nodes with somewhat different limits.
 Decision: a flag in the stamp. It travels and is saved with each version, and costs no byte.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 
 from crdtcache.core.entry import Entry, Key

@@ -7,8 +7,6 @@ Decision: a level is built at its first use, in steps. So a cache without namesp
 Refused: a dict for each name. With keys such as "user:42:cart", that would be a dict for each key.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from itertools import islice
 from typing import Final

@@ -8,8 +8,6 @@ Beyond that share (`Budget.evicts_sessions`), the earliest one of the larger of 
 So a flood of sessions to which nobody returns displaces its own kind, and new log-ins still have half of the room.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from crdtcache.core.entry import Entry, Key

@@ -10,8 +10,6 @@ A node without peers keeps no evicted keys, and follows the paper exactly.
 Source: Zhang and others, "SIEVE is Simpler than LRU", NSDI 2024.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Iterable, Sequence
 from typing import Final

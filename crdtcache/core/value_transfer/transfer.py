@@ -1,7 +1,5 @@
 """Tracks the download of one large value: which chunks are here, which were requested, and which are missing."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Collection
 from io import BytesIO

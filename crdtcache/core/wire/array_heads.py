@@ -4,8 +4,6 @@ The decoder reserves 8 bytes for each announced item, at up to 1,024 levels at o
 follows: 5 kB of nested heads took 65 MB. Skipping the data reserves nothing, and costs a sixth of decoding.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgpack

@@ -7,8 +7,6 @@ Decision: an entry is never skipped. If its state is unknown, it is kept as it i
 frame is refused.
 """
 
-from __future__ import annotations
-
 import sys
 from array import array
 from collections.abc import Sequence

@@ -14,8 +14,6 @@ Decision: the default receiver has no region. So a sender that forgets the argum
 Processes of releases before this rule count as having no region, because they would pass the values on.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Final, cast
 

@@ -7,8 +7,6 @@ Decision: one deputy takes the whole share. Refused: a share for each follower, 
 on each of them, at every step of an autoscaler.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from crdtcache.core.members.handlers import ALL_TOPICS, Topics

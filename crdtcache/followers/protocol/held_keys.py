@@ -3,8 +3,6 @@
 Such calls are `NodeState.decide` and `Prefetch`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from crdtcache.core.entry import Key

@@ -4,8 +4,6 @@ The successor has values from its disk and from the workers' queues before it ha
 rule is "hidden values" (N13).
 """
 
-from __future__ import annotations
-
 from crdtcache.core.clock import COUNTER_BITS, Reading
 from crdtcache.core.entry import GHOST, LIVE, STAMP, STATE, VALUE, Entry, Key
 from crdtcache.core.map.counter_value import number_of

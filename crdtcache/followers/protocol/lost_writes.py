@@ -7,13 +7,10 @@ Decision: a loss fails one wait, as with `fsync`. Otherwise no wait of that proc
 increment also fails one wait of the thread or task that made it, since another request may have got the first report.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import TypeAlias
 from weakref import WeakSet
 
-Caller: TypeAlias = Callable[[], object]
+type Caller = Callable[[], object]
 """A weak reference to the thread or task that has made a write."""
 
 

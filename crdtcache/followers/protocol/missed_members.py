@@ -4,8 +4,6 @@ Decision: a member must have missed a keepalive. It is not enough that the disk 
 heard until the kill may live on for a moment, and confirm a log-out that no disk here has.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Mapping
 

@@ -13,8 +13,6 @@ It also has the steps by which a replica leaves its followers. The simulator run
 The machine only decides. Its driver stops the old backend, builds the new one, and then calls `become_...`.
 """
 
-from __future__ import annotations
-
 from enum import Enum
 from typing import Final
 

@@ -7,8 +7,6 @@ Decision: writes are merged when they are sent, and the queue keeps each by itse
 batches too, and a write can still be sent again to the next upstream.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import compress, repeat
 from operator import le, lt, not_
@@ -54,7 +52,7 @@ def checked_batch(request: Any) -> tuple[WriteBatch, bytes]:
     check_numbers(lo)
     _check_column(stamps, bits=63)
     _check_column(expiries, bits=54)
-    if not (origin and all(map(lt, (lo, *stamps), stamps))):
+    if not (origin and all(map(lt, (lo, *stamps), stamps, strict=False))):
         raise Broken("the versions of a batch are malformed")
     if {*map(type, keys)} != {str} or 4 * max(map(len, keys)) >= LONGEST_KEY:
         keys = map(checked_key, keys)
@@ -74,7 +72,7 @@ def _check_as_ofs(as_ofs: Any, stamps: Sequence[int]) -> None:
     if type(as_ofs) is not tuple or len(as_ofs) != len(stamps):
         raise Broken("the columns of a batch are malformed")
     _check_column(as_ofs, bits=63)
-    if not (all(as_ofs) and all(map(le, as_ofs, stamps))):
+    if not (all(as_ofs) and all(map(le, as_ofs, stamps, strict=False))):
         raise Broken("the versions of a batch are malformed")
 
 
@@ -89,7 +87,7 @@ def _check_tombstones(states: Any, values: Sequence[Any], stamps: Sequence[int],
         raise Broken("a tombstone is malformed")
     removed_stamps, writers = zip(*removed, strict=True)
     _check_column(removed_stamps + writers, bits=64)
-    if not (all(writers) and all(map(lt, removed, zip(compress(stamps, names_one), repeat(origin))))):
+    if not (all(writers) and all(map(lt, removed, zip(compress(stamps, names_one), repeat(origin)), strict=False))):
         raise Broken("a tombstone is malformed")
 
 

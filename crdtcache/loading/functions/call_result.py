@@ -1,8 +1,6 @@
 """Tells the caller of a cached function whether its result was a hit, stale or just computed: `with_status`."""
 
-from __future__ import annotations
-
-from typing import Any, Generic, Literal, NamedTuple, TypeVar
+from typing import Any, Literal, NamedTuple, TypeVar
 
 from crdtcache.cache.tags import VOID
 from crdtcache.core.clock import stamp_ms
@@ -11,7 +9,7 @@ from crdtcache.loading.results import Load
 T = TypeVar("T")
 
 
-class CallResult(NamedTuple, Generic[T]):
+class CallResult[T](NamedTuple):
     """The result of a cached call, and where it came from.
 
     `status` is "hit" for a fresh value from the cache, "stale" for one that was served after its TTL or its
@@ -30,7 +28,7 @@ class CallResult(NamedTuple, Generic[T]):
     age: float | None
 
 
-def loaded(value: T) -> CallResult[T]:
+def loaded[T](value: T) -> CallResult[T]:
     """The result for a `value` that the function has just returned."""
     return CallResult(value, "loaded", 0.0)
 

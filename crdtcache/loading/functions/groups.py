@@ -1,7 +1,5 @@
 """Ends many results of a cached function at once: all of them, or those of one group (`keys.own_tags`)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any

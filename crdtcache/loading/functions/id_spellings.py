@@ -5,8 +5,6 @@ id in its column. Only the database knows which spellings are equal. So an id th
 is not stored as missing. Its row is not stored either, because an invalidation of the row's own id would not reach it.
 """
 
-from __future__ import annotations
-
 import unicodedata
 from collections.abc import Collection, Hashable, Mapping
 from typing import Any, NamedTuple

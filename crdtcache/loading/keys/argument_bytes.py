@@ -5,8 +5,6 @@ A large one is hashed in pieces.
 The pieces add up to the very bytes of the whole, so a key does not depend on how it was made.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections import OrderedDict
 from collections.abc import Iterator, Sequence
@@ -149,7 +147,7 @@ def encoded_argument(argument: object) -> Any:
         large = LargeArgument(argument)
     except _TooLarge:
         raise
-    except (TypeError, RecursionError):  # the whole encoding names the part that is at fault
+    except TypeError, RecursionError:  # the whole encoding names the part that is at fault
         return encode_tree(argument)
     return large if large.size > _PIECE else encode_tree(argument)
 

@@ -14,8 +14,6 @@ Decision: a class of a module does not get a digest. During a deploy that adds a
 must still reach each other's results with `invalidate`.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import enum
 import functools
@@ -28,7 +26,7 @@ import weakref
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from types import FunctionType, GetSetDescriptorType, MemberDescriptorType, MethodType, ModuleType, UnionType
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from crdtcache.loading.keys.source_places import module_name, source_place
 from crdtcache.values.class_names import own_name, parametrized
@@ -64,7 +62,7 @@ _HOLDERS: Final[dict[type, tuple[str, ...]]] = {
 }
 
 
-UnknownParts: TypeAlias = "list[tuple[str, Callable[[], object]]]"
+type UnknownParts = list[tuple[str, Callable[[], object]]]
 """The objects in a definition that have no encoding: for each the attribute that holds it, and a weak reference."""
 
 

@@ -1,7 +1,5 @@
 """Keeps a function that is given as `key=` or `tags=` from using up an iterator, which the call itself still needs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, NoReturn, TypeVar
 
@@ -38,6 +36,6 @@ def _guarded(argument: object) -> object:
     return _Unread(argument) if issubclass(kind, Iterator) and not hasattr(kind, "seek") else argument
 
 
-def with_guarded_iterators(make: Callable[..., T], args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> T:
+def with_guarded_iterators[T](make: Callable[..., T], args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> T:
     """The result of `make(*args, **kwargs)`. Raises `UsesUpIterator` if that reads from an iterator."""
     return make(*map(_guarded, args), **{name: _guarded(each) for name, each in kwargs.items()})

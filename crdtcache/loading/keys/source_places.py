@@ -1,7 +1,5 @@
 """Says where a function is defined, in terms that are the same in every process and on every version of Python."""
 
-from __future__ import annotations
-
 import ast
 import functools
 import hashlib
@@ -12,9 +10,9 @@ import warnings
 from collections.abc import Iterator
 from pathlib import Path
 from types import CodeType
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
-Span: TypeAlias = tuple[int, int, int, int]
+type Span = tuple[int, int, int, int]
 """First line, last line, first column, last column: the order of `CodeType.co_positions`."""
 
 _FUNCTIONS: Final = (ast.FunctionDef, ast.AsyncFunctionDef, ast.Lambda)
@@ -98,7 +96,7 @@ def _functions(source: str) -> dict[tuple[int, str], list[Any]]:
     try:
         with warnings.catch_warnings(action="ignore"):  # importing the file has already shown its warnings
             tree = ast.parse(source)
-    except (SyntaxError, ValueError, RecursionError):  # the file has changed since it was imported
+    except SyntaxError, ValueError, RecursionError:  # the file has changed since it was imported
         return {}
     found: dict[tuple[int, str], list[Any]] = {}
     for node in ast.walk(tree):

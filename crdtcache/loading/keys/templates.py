@@ -1,7 +1,5 @@
 """Refuses a template whose keys could hold the results of another function of the same node."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import Final, NamedTuple

@@ -4,8 +4,6 @@ Decision: the change itself stays in the caller's task, which has the caller's t
 for the upstream comes before it, and that for the disk after it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Iterable
 
 from crdtcache.loading.loader_api import LoaderApi

@@ -10,8 +10,6 @@ A result with too many parts is not stored, because each hit would check them al
 outermost call remembers it instead. Otherwise the number of runs could grow exponentially.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Mapping, Sequence
 from contextlib import suppress
 from math import inf

@@ -1,7 +1,5 @@
 """Hides from a miss whether one run of the user's function gives the value of one key, or those of many."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Sequence
 from typing import Any

@@ -3,8 +3,6 @@
 Their keys have no prefix. So their guards are listed: the entries under the same keys without the region.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from crdtcache.cache.long_keys import Listed, may_be_short

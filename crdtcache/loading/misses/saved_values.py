@@ -4,8 +4,6 @@ Such a value lacks the tags that a run would have inherited or added, so their i
 run shows whether there are any.
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 
 

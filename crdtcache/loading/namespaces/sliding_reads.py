@@ -1,11 +1,9 @@
 """Extends the life of an entry when it is read in a namespace with `sliding=True`. `cache.sliding` has the rule."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable
 from datetime import datetime, timedelta
 from functools import partial
-from typing import Any, TypeAlias
+from typing import Any
 
 from crdtcache.cache.arguments import Deadline
 from crdtcache.cache.sliding import Due, with_margin
@@ -14,7 +12,7 @@ from crdtcache.core.entry import Entry
 from crdtcache.errors import ConfigError
 from crdtcache.loading.loader_api import LoaderApi
 
-AsyncChange: TypeAlias = Callable[[Callable[[], Any], Iterable[Any]], Awaitable[Any]]
+type AsyncChange = Callable[[Callable[[], Any], Iterable[Any]], Awaitable[Any]]
 """Makes a plain change of these keys without blocking the event loop, as `BlockingCalls.achange` does."""
 
 

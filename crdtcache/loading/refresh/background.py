@@ -7,8 +7,6 @@ running, further ones are left to their callers. Each function has its own limit
 other.
 """
 
-from __future__ import annotations
-
 import logging
 import sys
 import threading

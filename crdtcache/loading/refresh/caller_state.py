@@ -5,8 +5,6 @@ A function may depend on more than its arguments. Context variables, Django's la
 tenant cannot be carried. By `background=True`, a function says that it needs none of those.
 """
 
-from __future__ import annotations
-
 import contextvars
 import copy
 import sys

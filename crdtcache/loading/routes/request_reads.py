@@ -4,8 +4,6 @@ Neither Starlette nor Flask reports them, and a hook may have parsed those parts
 of a miss becomes an object of a subclass that counts. So does any while its hooks run.
 """
 
-from __future__ import annotations
-
 import functools
 from collections import Counter
 from collections.abc import Callable

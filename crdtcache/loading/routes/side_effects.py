@@ -1,13 +1,11 @@
 """Reads the state that a view of Flask can change besides its response, because a hit of its page would not."""
 
-from __future__ import annotations
-
 import sys
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from crdtcache._private_parts import PrivatePart
 
-State: TypeAlias = dict[str, object]
+type State = dict[str, object]
 """Values that a run must leave as they are, each under the words that describe its change."""
 
 _SESSION: Final = PrivatePart("flask", "_session", "no view is cached")

@@ -4,8 +4,6 @@ A miss returns the session's own object, but a hit returns a detached copy, whos
 `contrib.sqlalchemy` reports the events, each with the `InstanceState` of its object.
 """
 
-from __future__ import annotations
-
 import functools
 import weakref
 from typing import Any, Final

@@ -10,8 +10,6 @@ request (`transactions.owner`). Anywhere else, the code between the halves canno
 another context than it began in removes all that the process has stored meanwhile, and raises.
 """
 
-from __future__ import annotations
-
 import functools
 import inspect
 from collections.abc import Awaitable, Callable, Iterator

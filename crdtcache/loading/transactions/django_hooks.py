@@ -8,8 +8,6 @@ raises without autocommit. Its callbacks also run in order, so a task that was q
 The atomic blocks of Django's `TestCase` do not count. A test sees the cache behave as it does in production.
 """
 
-from __future__ import annotations
-
 import functools
 import sys
 from collections.abc import Callable

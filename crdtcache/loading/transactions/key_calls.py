@@ -9,8 +9,6 @@ Decision: unlike an invalidation, a delete does not make its transaction count a
 delete locks and codes, and a session that only reads would stop caching for the rest of its life.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from functools import partial
 from typing import Any, Final, TypeVar, cast
@@ -140,7 +138,7 @@ def repeat_deletes(cache: LoaderApi, keys: Iterable[Any]) -> None:
         calls.deleted |= deleted
 
 
-def clear_and_repeat(cache: LoaderApi, scope: Hashable, clear: Callable[[], T]) -> T:
+def clear_and_repeat[T](cache: LoaderApi, scope: Hashable, clear: Callable[[], T]) -> T:
     """Call `clear` now, and again when the caller's transactions end. `scope` says what it clears."""
     for transaction in _following(cache):
         calls = _calls_in(transaction, cache)

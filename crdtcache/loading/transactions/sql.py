@@ -1,7 +1,5 @@
 """Tells from the text of a statement whether it may write. If in doubt, the answer is that it may."""
 
-from __future__ import annotations
-
 import functools
 import re
 from typing import Final, NamedTuple

@@ -5,8 +5,6 @@ one warning a minute. That text has only an address and this package's own words
 log.
 """
 
-from __future__ import annotations
-
 import logging
 import weakref
 from collections import Counter

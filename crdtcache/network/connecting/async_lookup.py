@@ -1,7 +1,5 @@
 """Lets a task of trio wait for name lookups. Their threads are abandoned if it is cancelled or the time is up."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 

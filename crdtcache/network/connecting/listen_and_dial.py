@@ -17,14 +17,11 @@ keeps the default port, at which others may call it.
 Refused: SO_REUSEPORT. Any owner of a shared port may answer a call, the caller included, so some pairs never meet.
 """
 
-from __future__ import annotations
-
 import copy
 import logging
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 from math import inf
-from typing import TypeAlias
 from weakref import WeakValueDictionary
 
 import trio
@@ -50,7 +47,7 @@ from crdtcache.telemetry.condition_reports import Conditions
 from crdtcache.timeouts import TIMEOUTS
 from crdtcache.tuning import Tuning
 
-OnLink: TypeAlias = Callable[[Admitted, str | None], None]
+type OnLink = Callable[[Admitted, str | None], None]
 """Takes a link after its handshake, and the address that was called; None if the link was accepted."""
 
 _MOST_RESOLVERS = 2  # the most threads that look up one advertised name, including those stuck on a dead name server

@@ -4,8 +4,6 @@ Behind such a tunnel a link connects, and then stalls at its first large frame. 
 kernel's MTU probing helps before the link counts as silent.
 """
 
-from __future__ import annotations
-
 import socket
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final

@@ -1,7 +1,5 @@
 """What a starting replica does about the other replicas on its machine."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from contextlib import AbstractContextManager, suppress

@@ -1,7 +1,5 @@
 """Opens TCP sockets: to call an address, and to listen. A wildcard such as 0.0.0.0 is never advertised."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import ipaddress

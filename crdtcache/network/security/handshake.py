@@ -16,8 +16,6 @@ and `hello` has the text for them. So both logs explain it, and neither contains
 Decision: the caller speaks first. If the listener did, it would reveal its name and region to every port scanner.
 """
 
-from __future__ import annotations
-
 import hmac
 import ssl
 from collections.abc import Callable, Collection, Iterator

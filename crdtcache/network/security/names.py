@@ -3,8 +3,6 @@
 This module imports `cryptography`, so import it only if a node has certificates.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from fnmatch import fnmatchcase
@@ -41,7 +39,7 @@ class AcceptedNames:
             return True
         ours = _parts(accepted)
         theirs = _parts(name)
-        return len(ours) == len(theirs) and all(map(_matches, theirs, ours))
+        return len(ours) == len(theirs) and all(map(_matches, theirs, ours, strict=False))
 
 
 def _parts(name: str) -> list[str]:
@@ -53,7 +51,9 @@ def _parts(name: str) -> list[str]:
 
 def _matches(text: str, pattern: str) -> bool:
     """Whether `text` fits `pattern`, in which * stands for any text without a dot."""
-    return text.count(".") == pattern.count(".") and all(map(fnmatchcase, text.split("."), pattern.split(".")))
+    return text.count(".") == pattern.count(".") and all(
+        map(fnmatchcase, text.split("."), pattern.split("."), strict=False)
+    )
 
 
 def _names_of(certificate: x509.Certificate) -> list[str]:

@@ -4,8 +4,6 @@ A server may fork its workers as root, and then give them another user. Such a w
 only the forks of one process can make, in the tag of its first bytes. It is bound to the ports of that connection.
 """
 
-from __future__ import annotations
-
 import hmac
 import os
 import socket

@@ -5,8 +5,6 @@ why a certificate was refused, so the other side's log could not explain it. It 
 KiB per read. This one decrypts everything that has come.
 """
 
-from __future__ import annotations
-
 import ssl
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Encrypts and decrypts the bytes of one connection. It does no I/O, so a worker can use it without trio."""
 
-from __future__ import annotations
-
 import ssl
 
 from crdtcache.network.framing import HEADER, FrameTooLong

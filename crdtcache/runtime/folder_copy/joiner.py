@@ -3,8 +3,6 @@
 Whatever goes wrong, the folder stays empty, and the node gets its entries over a link as one without a disk does.
 """
 
-from __future__ import annotations
-
 import logging
 import shutil
 import threading

@@ -3,8 +3,6 @@
 It is computed from the costs by which the routes are chosen (`core.spread.link_costs`), without a state of its own.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from crdtcache.core.clock import MS

@@ -7,8 +7,6 @@ Decision: computed from the members and the address book on each call, without a
 something fails, so a restart of a peer is over before it shows here.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from crdtcache.core import shares

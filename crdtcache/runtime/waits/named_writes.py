@@ -1,7 +1,5 @@
 """Waiting for the writes that the region has named in a roll call (`core.spread.roll_call`)."""
 
-from __future__ import annotations
-
 from contextlib import AbstractContextManager
 from itertools import filterfalse
 from typing import Final

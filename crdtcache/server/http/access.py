@@ -9,8 +9,6 @@ A browser also sends requests to this machine for a hostile page that it shows. 
 Decision: a link on another site may still open a page here. The other site cannot read it, and a GET changes nothing.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import secrets

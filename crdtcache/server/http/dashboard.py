@@ -5,8 +5,6 @@ hundred of them cost a node no more than five. Refused: a stream of events. A br
 and the seventh tab would stay empty.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

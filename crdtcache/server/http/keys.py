@@ -15,8 +15,6 @@ it asks again, with `If-None-Match: VERSION`.
 Decision: this is an ASGI app that reads the path itself. Starlette's patterns take the path `a%0A` for the key `a`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Awaitable, Callable
 from contextlib import aclosing, suppress

@@ -4,8 +4,6 @@
 `crdtcache.contrib.prometheus` are both made from `metrics`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 

@@ -4,13 +4,10 @@ Most commands of most clients need no state: a lookup in the table, and a call. 
 in a transaction, subscribed or tracked is `special`, and its commands take a slower path.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import TypeAlias
 
 from crdtcache.core.entry import Key
 from crdtcache.server.redis.commands import COMMANDS, Command, find
@@ -18,7 +15,7 @@ from crdtcache.server.redis.protocol import LARGEST, LOADING, NOTHING, CommandEr
 from crdtcache.server.redis.server import RedisServer
 from crdtcache.server.redis.tracking import Recipient
 
-Task: TypeAlias = Callable[[], Awaitable[bytes | list[bytes]]]
+type Task = Callable[[], Awaitable[bytes | list[bytes]]]
 """The rest of a command that has to wait. It returns the reply, or a command to run in its place."""
 
 _LOST = "ERR another node has stored a missing key at the same time; the other writes of this command are done"

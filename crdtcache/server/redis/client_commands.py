@@ -1,7 +1,5 @@
 """The subcommands of CLIENT, which name, describe and close connections."""
 
-from __future__ import annotations
-
 import time
 from typing import Final
 

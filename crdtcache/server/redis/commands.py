@@ -8,16 +8,14 @@ A function gets all parts of the command, its name included, and returns the byt
 of the node is held. `client|id` is a subcommand.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from crdtcache.server.redis.protocol import CommandError, whole_number
 
-Run: TypeAlias = Callable[[Any, list[bytes]], bytes]
+type Run = Callable[[Any, list[bytes]], bytes]
 """A command's function: it takes the client and the command's arguments, and returns the encoded reply."""
-Keys: TypeAlias = tuple[int, int, int]
+type Keys = tuple[int, int, int]
 """Where a command's keys are among its arguments: the first index, the last one (-1: the end), and the step."""
 
 ONE_KEY: Final = (1, 1, 1)

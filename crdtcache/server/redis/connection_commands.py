@@ -1,7 +1,5 @@
 """Commands for the connection of a client: its protocol, password and name, transactions and subscriptions."""
 
-from __future__ import annotations
-
 import hmac
 from typing import Final
 

@@ -17,8 +17,6 @@ The databases of Redis clients are parts of the one cache.
 Database 0 has all keys that are in no other database. So its FLUSHDB, KEYS and DBSIZE leave the others out.
 """
 
-from __future__ import annotations
-
 import json
 from typing import Any, Final
 
@@ -65,7 +63,7 @@ def text_of(value: Any) -> bytes:
             found = value.encode()
         elif kind is dict or kind is list:
             found = json.dumps(value, ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode()
-    except (TypeError, ValueError, RecursionError):
+    except TypeError, ValueError, RecursionError:
         found = None
     if found is None:
         raise CommandError(_WRONG_TYPE)

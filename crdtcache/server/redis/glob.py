@@ -1,7 +1,5 @@
 """The patterns of commands such as KEYS, with the error of Redis for a bad one."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from crdtcache.cache import glob

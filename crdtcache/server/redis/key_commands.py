@@ -1,7 +1,5 @@
 """Commands for keys, whatever their values are: expiry, deletion, search."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from functools import partial

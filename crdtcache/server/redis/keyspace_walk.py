@@ -1,7 +1,5 @@
 """The keys of one database as a whole: how many there are, and their names. The caller holds the lock of the node."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final

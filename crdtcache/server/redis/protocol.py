@@ -16,13 +16,11 @@ Replies are in RESP2, which every client reads, or in RESP3, which `HELLO 3` ask
 Decision: a command returns finished bytes. A tree of objects that is encoded later takes longer than most commands.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Iterable
 from contextlib import suppress
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 hiredis: Any = None
 if getattr(sys, "_is_gil_enabled", lambda: True)():  # importing hiredis would turn the GIL on in a free-threaded Python
@@ -58,7 +56,7 @@ LOADING: Final = "LOADING this node is being filled by its peers; try again"
 NOTHING: Final = {2: b"$-1\r\n", 3: b"_\r\n"}
 """The reply for a missing value, by version of the protocol."""
 
-Items: TypeAlias = Iterable[tuple[str, bytes]]
+type Items = Iterable[tuple[str, bytes]]
 
 
 LARGEST: Final = 1 << 27
@@ -145,7 +143,7 @@ class Requests:
                         break
                     b"".join(command)  # raises TypeError unless all parts are bytes
                     commands.append(command)
-            except (hiredis.ProtocolError, TypeError):
+            except hiredis.ProtocolError, TypeError:
                 pass
             self._reader = hiredis.Reader()
         return None

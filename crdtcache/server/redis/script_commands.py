@@ -4,8 +4,6 @@ A script runs while the lock of the node is held, so it is atomic on this node. 
 other nodes get their writes, never the script.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Callable

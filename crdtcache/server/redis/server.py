@@ -1,13 +1,11 @@
 """The state that all Redis clients of one node share: the keys, the list of clients, and their subscriptions."""
 
-from __future__ import annotations
-
 import secrets
 import threading
 import time
 from collections import deque
 from collections.abc import Callable
-from typing import Generic, TypeVar
+from typing import TypeVar
 
 import trio
 
@@ -29,7 +27,7 @@ _NAMES = {"set": b"set", "deleted": b"del", "expired": b"expired", "evicted": b"
 _C = TypeVar("_C", bound=Recipient)
 
 
-class RedisServer(Generic[_C]):
+class RedisServer[C: Recipient]:
     """The shared state of all clients. All methods belong to the thread of the network, except `_note`.
 
     `is_bootstrapping` tells whether the node still lacks entries. Clients must wait then, or they would restart

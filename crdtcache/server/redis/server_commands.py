@@ -1,7 +1,5 @@
 """Commands that describe the server: INFO, CONFIG, COMMAND, TIME."""
 
-from __future__ import annotations
-
 import os
 import platform
 import time

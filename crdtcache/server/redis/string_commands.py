@@ -1,7 +1,5 @@
 """Commands for values: GET, SET and their relatives, and numbers."""
 
-from __future__ import annotations
-
 import re
 from fractions import Fraction
 from typing import Final, NamedTuple

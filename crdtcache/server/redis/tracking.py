@@ -13,8 +13,6 @@ Decision: after the limit of remembered keys, the client of the oldest one is no
 is bounded, and a client never keeps an old value.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Final

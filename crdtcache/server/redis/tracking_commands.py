@@ -1,7 +1,5 @@
 """Commands by which a client asks for notifications: CLIENT TRACKING, and subscriptions to keyspace events."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from crdtcache.server.redis.client import Client

@@ -5,8 +5,6 @@ dict would take as much memory as the node, in whose container a backup often ru
 which costs a read and a write of a page for each change.
 """
 
-from __future__ import annotations
-
 import sqlite3
 import time
 from collections.abc import Callable, Iterable, Iterator

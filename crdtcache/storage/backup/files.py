@@ -4,8 +4,6 @@ Decision: the copy needs no help from the node. So it works for a stopped node a
 delays no save. Refused: SQLite's backup API, which relies on locks that the node does not take (`sqlite_file`).
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import sqlite3
@@ -13,7 +11,7 @@ import time
 from collections.abc import Callable
 from contextlib import nullcontext, suppress
 from pathlib import Path
-from typing import Final, TypeAlias
+from typing import Final
 
 from crdtcache.storage.change_log.change_log_file import ENTRIES, OUTDATED, ChangeLogFile, Unreadable
 from crdtcache.storage.sqlite_file import is_damage
@@ -21,7 +19,7 @@ from crdtcache.storage.value_log.log import VALUES, ValueLog
 from crdtcache.storage.value_log.old_values import OldValues, StoredRow, has_values, rows_after
 from crdtcache.storage.value_log.segment_file import SLOT, Segment, segments_in
 
-Progress: TypeAlias = Callable[[str, int, int], None]
+type Progress = Callable[[str, int, int], None]
 """Gets the name of a step, how much of it is done, and how much there is in all."""
 
 SCRATCH: Final = ".copy-"

@@ -5,15 +5,13 @@ into a hidden subfolder, and move the files into place only when all are checked
 a volume, and a copy that was interrupted never passes for a whole one.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import shutil
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Final, TypeAlias
+from typing import Final
 
 from crdtcache.errors import ConfigError
 from crdtcache.process.platforms import POSIX, is_root
@@ -26,7 +24,7 @@ _LIST: Final = "SHA256SUMS"
 _UNFINISHED: Final = ".unfinished"
 _IGNORED: Final = (_UNFINISHED, "lost+found")  # a folder with only these counts as empty
 
-Copies: TypeAlias = dict[Path, Copied]
+type Copies = dict[Path, Copied]
 """The copy of each cluster, by its folder relative to the top one."""
 
 

@@ -4,8 +4,6 @@ A value may be overwritten between the copy of its key and its fetch, and no nod
 made again. That pass fetches only the few values that are new, so it leaves almost no time for another such change.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence

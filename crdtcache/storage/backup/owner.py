@@ -1,7 +1,5 @@
 """Decides who gets the files that root restores. The service must open them, and nobody else may."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -38,7 +36,7 @@ def named_owner(name: str) -> Owner:
     is_number = name.isascii() and name.isdecimal() and len(name) <= 10 and int(name) < (1 << 32) - 1
     try:
         return Owner(*ids_of_user(int(name) if is_number else name))
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         if is_number:
             return Owner(int(name), int(name))
         raise ConfigError(f"this host has no user {name!r}: name the user of the service with --owner") from None

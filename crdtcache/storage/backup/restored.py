@@ -4,8 +4,6 @@ Decision: the copy then accounts for no write. Otherwise its node would take the
 and end them on the members that still run.
 """
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from collections.abc import Iterator

@@ -8,8 +8,6 @@ Decision: a log that is compacted when half of it is out of date. Refused: a row
 bytes changes a page of 4,096.
 """
 
-from __future__ import annotations
-
 import sqlite3
 import struct
 import time
@@ -17,7 +15,7 @@ from array import array
 from collections.abc import Callable, Iterable, KeysView
 from contextlib import AbstractContextManager, suppress
 from pathlib import Path
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from xxhash import xxh3_64_digest, xxh3_64_intdigest
 
@@ -139,7 +137,7 @@ class ChangeLogFile(SqliteFile):
         """The data of a row; None if it is damaged."""
         try:
             [[found]] = self._run("SELECT data FROM log WHERE id = ?", number)
-        except (sqlite3.DatabaseError, ValueError):
+        except sqlite3.DatabaseError, ValueError:
             return None
         if found.__class__ is not bytes or found[:_HASH_BYTES] != xxh3_64_digest(found[_HASH_BYTES:], seed=number):
             return None
@@ -249,7 +247,7 @@ class _Columns:
         return (*self._numbers[VALUE * place : VALUE * (place + 1)], self._values[place])
 
 
-Staged: TypeAlias = "dict[Key, Entry] | _Columns"
+type Staged = dict[Key, Entry] | _Columns
 
 
 def staging_for(table: Table) -> Staged:

@@ -35,8 +35,6 @@ Decision: no code shared with `core.wire.frames`, although wire version 2 has th
 understood by the neighbouring release, and a file by every later one.
 """
 
-from __future__ import annotations
-
 import struct
 from array import array
 from bisect import bisect_right
@@ -272,7 +270,7 @@ def decode_accounted(data: bytes) -> Accounted:
     )
 
 
-def portions(entries: Iterable[tuple[Key, E]], count: int) -> Iterator[list[tuple[Key, E]]]:
+def portions[E: "Entry | None"](entries: Iterable[tuple[Key, E]], count: int) -> Iterator[list[tuple[Key, E]]]:
     """The entries, up to `count` together. A portion ends once it has more than a megabyte."""
     for some in batches(entries, count):
         sizes = [wire_size(entry[VALUE]) if entry is not None else 0 for _, entry in some]
@@ -284,7 +282,7 @@ def portions(entries: Iterable[tuple[Key, E]], count: int) -> Iterator[list[tupl
             first = end
 
 
-def batches(items: Iterable[T], count: int) -> Iterator[list[T]]:
+def batches[T](items: Iterable[T], count: int) -> Iterator[list[T]]:
     """The items, up to `count` together."""
     source = iter(items)
     while some := list(islice(source, count)):

@@ -3,8 +3,6 @@
 Each method takes one round trip for each shard. None raises: a command that fails affects only its own record.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Final
 

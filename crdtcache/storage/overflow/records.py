@@ -11,8 +11,6 @@ Decision: names do not depend on the secret, so records are found while it is be
 its own, because random nonces allow only 2**32 records for one key.
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import os

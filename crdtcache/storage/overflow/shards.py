@@ -5,11 +5,9 @@ dead, and repeats each command for a frozen shard alone, with a timeout each. He
 is then left out until a probe has reached it or its successor.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 from urllib.parse import urlsplit
 
 import redis
@@ -24,8 +22,8 @@ from crdtcache.process.wait import now
 from crdtcache.storage.evicted_values import Silence
 from crdtcache.timeouts import TIMEOUTS
 
-Address: TypeAlias = "tuple[str, int]"
-Command: TypeAlias = "tuple[Any, ...]"
+type Address = tuple[str, int]
+type Command = tuple[Any, ...]
 """The words of a command. The second is the name of a record, and decides which shard gets the command."""
 
 _CHUNK_BYTES: Final = 1_000_000

@@ -9,8 +9,6 @@ Decision: no replica is chosen to write a version, because that one may never ev
 exists, a few values at a time and in an order of its own. So two replicas rarely write the same one.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Callable, Iterator, Sequence

@@ -4,8 +4,6 @@ Decision: the values get a second name there, and do not move. The node may have
 stored value. It removes its own names once no key refers to them.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import tempfile

@@ -1,7 +1,5 @@
 """Lets callers wait until their changes are on disk."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 

@@ -8,8 +8,6 @@ Decision: the former replica keeps the folder until it ends. So it needs no know
 Refused: to free the folder first. The writes during the load would then be on no disk.
 """
 
-from __future__ import annotations
-
 import shutil
 import tempfile
 from collections.abc import Callable, Iterator

@@ -6,8 +6,6 @@ The file also says how far the change log has got. A log whose journal has lost 
 this note shows the loss. It is written after each commit and never synced, so it is never ahead of a whole log.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import socket

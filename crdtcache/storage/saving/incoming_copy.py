@@ -3,8 +3,6 @@
 The change log moves last. A kill before that leaves at most some values, which count only for a key with their version.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import tempfile

@@ -4,8 +4,6 @@ First all entries are logged again, then the order of use and the horizon. Then 
 deleted, the oldest first. So the log is whole after each save, and a kill costs only the work done.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import chain, filterfalse, islice
 from typing import Final

@@ -8,8 +8,6 @@ The way of an ordinary value between memory and disk is not logged. Recent are t
 or as used.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager
@@ -97,7 +95,7 @@ class _Survey:
 
     def _note_recent(self, row: Row, mask: bytearray) -> None:
         self.recent.update(zip(reversed(row.used), repeat(True)))
-        written = list(compress(row.stored.keys, map(and_, row.in_memory, mask)))
+        written = list(compress(row.stored.keys, map(and_, row.in_memory, mask, strict=False)))
         deque(map(self.recent.setdefault, reversed([*written, *row.unused]), repeat(False)), maxlen=0)
 
     def _stage_used(self, stored: EntryColumns, mask: bytearray) -> None:

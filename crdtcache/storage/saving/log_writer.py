@@ -5,8 +5,6 @@ has a context without its entries. A write that is in the context but not stored
 delete it too. The values are synced before that transaction commits, so it names none that a power failure could lose.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager
 from functools import reduce

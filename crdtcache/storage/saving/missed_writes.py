@@ -8,15 +8,12 @@ Decision: versions, and not a bare mark. The holder often gets the writes a mome
 yet. A bare mark would then cost the whole folder.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import os
 from collections.abc import Callable
 from contextlib import AbstractContextManager, closing, suppress
 from pathlib import Path
-from typing import TypeAlias
 
 from xxhash import xxh32_hexdigest
 
@@ -29,7 +26,7 @@ from crdtcache.process.files import RandomAccessFile, sync_folder
 from crdtcache.storage.change_log.change_log_file import ENTRIES
 from crdtcache.storage.saving.folder_lock import Holder
 
-_Versions: TypeAlias = list[tuple[int, int]]
+type _Versions = list[tuple[int, int]]
 
 _log = logging.getLogger("crdtcache")
 
@@ -143,7 +140,7 @@ class MissedWrites:
         saved = read_context()
         try:
             noted = [version for path in self._found for version in _read(path)]
-        except (OSError, ValueError, TypeError):  # a crash or a full disk has cut a note short
+        except OSError, ValueError, TypeError:  # a crash or a full disk has cut a note short
             return True
         noted += self._noted  # a folder that was read-only has not taken this replica's own note
         if saved is not None:

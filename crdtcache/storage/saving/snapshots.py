@@ -7,8 +7,6 @@ Decision: SQLite copies the change log. Refused: to read its file, as a backup d
 descriptor of a file loses its lock on that file (`sqlite_file`).
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import sqlite3

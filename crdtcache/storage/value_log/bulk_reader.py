@@ -4,8 +4,6 @@ The extension finds, reads and checks the records (`native/value_log.c`). It lea
 to `ValueLog.read`, which is the reference, and which reads all of them if there is no extension.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from typing import Final
@@ -74,7 +72,7 @@ class BulkReader:
             return None
         try:
             found = self._values.read(key, ghost)
-        except (OSError, ValueError):  # the value stays evicted, and its lookup reports the failure
+        except OSError, ValueError:  # the value stays evicted, and its lookup reports the failure
             return None
         return found if found and wire_size(found[VALUE]) <= self._max_value_bytes else None
 

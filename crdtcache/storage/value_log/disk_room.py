@@ -1,7 +1,5 @@
 """How much of the disk is left for values."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Compares the value log with the replica after each save: it reports lost values, and sizes the memory for keys."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from crdtcache.core.entry import GHOST

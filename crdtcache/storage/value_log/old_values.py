@@ -4,14 +4,12 @@ A node reads them until `value_keeper` has moved them to the value log. A backup
 names its version only by a hash. Each value has a checksum, since these files were written without `fsync`.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, closing, suppress
 from functools import cached_property
 from pathlib import Path
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 import msgpack
 from xxhash import xxh3_64_intdigest
@@ -21,7 +19,7 @@ from crdtcache.core.value_bytes import value_of
 from crdtcache.core.wire.regional import key_region
 from crdtcache.storage.sqlite_file import SqliteFile
 
-Current: TypeAlias = "Callable[[Key], Entry | None]"
+type Current = Callable[[Key], Entry | None]
 """Returns the entry that the map holds for a key, unless it is dead."""
 
 _NAME, _LARGE = "evicted.db", "evicted"
@@ -98,7 +96,7 @@ class OldValues(SqliteFile):
         """Whether the value of `entry` is undamaged, and `next_values` has yet to reach it. False after an error."""
         try:
             return self._read_after(self._moved_upto, key, entry) is not None
-        except (OSError, sqlite3.Error, UnicodeDecodeError):
+        except OSError, sqlite3.Error, UnicodeDecodeError:
             return False
 
     def _read_after(self, after: int, key: Key, entry: Entry) -> Entry | None:

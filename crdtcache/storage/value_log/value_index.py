@@ -4,8 +4,6 @@ The index is a hash table whose buckets are strings of bytes, which `rfind` sear
 So one thread at a time may change the index, while others read it without a lock.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Collection, Iterable, Iterator
 from itertools import compress
@@ -107,7 +105,7 @@ class ValueIndex:
             place = _PLACE.pack(number, 0)
             for head, slot in compress(zip(slots.heads, slots.packed(), strict=True), are_whole):
                 growing[head % count] += slot + place
-            is_cut = not all(are_whole) and max(map(add, slots.offsets, slots.sizes)) > end
+            is_cut = not all(are_whole) and max(map(add, slots.offsets, slots.sizes, strict=False)) > end
             outcomes.append((sum(compress(slots.sizes, are_whole)), is_cut))
         for number in reversed(range(count)):
             self.buckets[number] = bytes(growing.pop())

@@ -1,7 +1,5 @@
 """What the saving thread does for the value log: it writes values, finds room for them, and tidies up between saves."""
 
-from __future__ import annotations
-
 import errno
 import sqlite3
 import time

@@ -8,13 +8,11 @@ A reply is a msgpack list with an item for each of the first requested versions:
 or nil if the member lacks that value.
 """
 
-from __future__ import annotations
-
 from array import array
 from collections.abc import Callable, Generator, Iterator
 from contextlib import AbstractContextManager
 from itertools import islice
-from typing import Final, Protocol, TypeAlias, TypeVar
+from typing import Final, Protocol, TypeVar
 
 import msgpack
 
@@ -31,8 +29,8 @@ from crdtcache.core.wire.regional import is_foreign
 from crdtcache.process.clocks import TimeSource
 
 _T = TypeVar("_T")
-_Entries: TypeAlias = list[tuple[Key, Entry]]
-_Steps: TypeAlias = Generator[bool, None, _T]  # each step yields whether the next one can follow at once
+type _Entries = list[tuple[Key, Entry]]
+type _Steps[_T] = Generator[bool, None, _T]  # each step yields whether the next one can follow at once
 
 _STEP_KEYS: Final = 1_024  # the keys that are looked up each time the lock is held
 _VERSION_BYTES: Final = 24  # what a request takes beside each key

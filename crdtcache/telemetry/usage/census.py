@@ -5,8 +5,6 @@ its chance (Horvitz-Thompson). A uniform sample would miss one huge value among 
 would cost every write on every replica a parse of its key.
 """
 
-from __future__ import annotations
-
 import time
 from collections import defaultdict
 from contextlib import AbstractContextManager

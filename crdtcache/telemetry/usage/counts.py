@@ -4,19 +4,17 @@ A sample is first added up under its key, which takes one dict operation. Keys a
 `tick` or for a report, so callers do not pay for that. There is no lock: two threads at once may lose a sample.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
-from typing import Any, Final, NamedTuple, Protocol, TypeAlias
+from typing import Any, Final, NamedTuple, Protocol
 from weakref import ref
 
 from crdtcache.process.fork_hooks import rng
 from crdtcache.telemetry.usage.key_groups import OTHER, Group, groups_of
 
-Figures: TypeAlias = defaultdict[str, float]
+type Figures = defaultdict[str, float]
 """The numbers of one group by name, such as "hits"."""
 
 # The sampling rate halves after this many samples, so that a burst of events stays cheap. For steady traffic, `adapt`

@@ -9,8 +9,6 @@ Decision: the group follows from the key alone. So a replica can attribute resul
 such as those of a job that has ended.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from functools import lru_cache

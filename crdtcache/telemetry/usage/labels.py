@@ -5,8 +5,6 @@ when one of them ends, which Prometheus would take for a reset. So each scrape a
 since the one before.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Collection, Mapping, Sequence
 from typing import Final

@@ -1,7 +1,5 @@
 """Reports one node's memory, lookups and writes by group of keys, as JSON types, for `host_table` to combine."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter, defaultdict
 from collections.abc import Callable

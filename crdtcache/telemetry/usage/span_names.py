@@ -1,7 +1,5 @@
 """Names the spans of loads. A tracing system indexes these names, so they are bounded as the labels of metrics are."""
 
-from __future__ import annotations
-
 from functools import lru_cache
 from typing import Final
 

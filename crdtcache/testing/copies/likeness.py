@@ -3,8 +3,6 @@
 It uses `type` and not `isinstance`, and reads no property, because either would evaluate a lazy object.
 """
 
-from __future__ import annotations
-
 import re
 import sqlite3
 from collections import deque

@@ -7,8 +7,6 @@ Decision: these modules are loaded without Python's import lock. There is one lo
 waits for its peers during the import would keep them from starting.
 """
 
-from __future__ import annotations
-
 import builtins
 import importlib
 import importlib.util

@@ -5,8 +5,6 @@ dicts and attributes. Where they differ, the process takes the value of the test
 is compared with its own former state, which shows the replacements that the test makes and undoes while it runs.
 """
 
-from __future__ import annotations
-
 import inspect
 import operator
 import time
@@ -18,7 +16,7 @@ from datetime import UTC, date, datetime
 from functools import lru_cache
 from numbers import Number
 from types import FunctionType, ModuleType
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from crdtcache.testing.copies.likeness import (
     PLAIN,
@@ -60,7 +58,7 @@ class _Difference(NamedTuple):
     found: Any
 
 
-FirstValues: TypeAlias = dict[tuple[int, Any, int], _Difference]
+type FirstValues = dict[tuple[int, Any, int], _Difference]
 """What the first import has found in each place where the test has another plain value."""
 
 
@@ -107,7 +105,7 @@ class Replacements:
         for pair in self._pairs:
             before = pair.parts
             now = pair.parts = parts_of(pair.original)
-            if before.keys() == now.keys() and all(map(operator.is_, before.values(), now.values())):
+            if before.keys() == now.keys() and all(map(operator.is_, before.values(), now.values(), strict=False)):
                 continue
             own = parts_of(pair.copy)
             for key in {**before, **now}:

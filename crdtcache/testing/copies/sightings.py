@@ -3,8 +3,6 @@
 Nothing watches the test import the service. But each module was imported between two of these moments.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Mapping, Sequence

@@ -5,7 +5,6 @@ library rejects a top-level statement that has succeeded before, its first resul
 exceptions are shared too, because tables and tests refer to them by identity.
 """
 
-from __future__ import annotations
 import __future__
 
 import ast

@@ -4,8 +4,6 @@ Such code is an override of the test, a signal handler, or a method of a table. 
 functions of one copy. During a simulation, each of those stands for its namesake in the running process.
 """
 
-from __future__ import annotations
-
 import importlib
 import sys
 from collections.abc import Callable, Iterable

@@ -4,8 +4,6 @@ The copy of the test then has an outdated value, such as the URL of the developm
 If the order of the two is unknown, either value could be the dangerous one, so the test is refused.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from types import ModuleType
 from typing import Final

@@ -6,8 +6,6 @@ has the rate zero. The monotonic clock has an offset of its own, so that a mix o
 Decision: exact integers, so that a clock is the same function on every platform.
 """
 
-from __future__ import annotations
-
 from crdtcache.core.clock import Reading
 from crdtcache.testing.engine.timeline import MS
 

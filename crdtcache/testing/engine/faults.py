@@ -1,7 +1,5 @@
 """The links that a fault strikes, as pairs of the numbers of machines."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 __all__ = ["Pairs", "between"]

@@ -8,8 +8,6 @@ Decision: blake2b of packed integers. It takes a microsecond, is in the standard
 platform.
 """
 
-from __future__ import annotations
-
 import random
 import struct
 from hashlib import blake2b

@@ -1,7 +1,5 @@
 """Finds the few steps of a failing run that suffice to make it fail."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import TypeVar
 
@@ -10,7 +8,7 @@ __all__ = ["fewer"]
 Item = TypeVar("Item")
 
 
-def fewer(items: Iterable[Item], still_fails: Callable[[tuple[Item, ...]], bool]) -> tuple[Item, ...]:
+def fewer[Item](items: Iterable[Item], still_fails: Callable[[tuple[Item, ...]], bool]) -> tuple[Item, ...]:
     """Leave out ever smaller pieces, until no single item can go (ddmin, by complements only).
 
     `still_fails` gets the items that are kept. To end the search early, let it return False from then on.

@@ -7,8 +7,6 @@ hash. `marks` keeps the hash for each virtual second, so that a replay can tell 
 Decision: integers for time. With floats, the order of two events would depend on rounding.
 """
 
-from __future__ import annotations
-
 import heapq
 import struct
 from collections.abc import Callable

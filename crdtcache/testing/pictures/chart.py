@@ -3,8 +3,6 @@
 Decision: all pictures of a whole run have the same time axis and margins. So they can be read together.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from unicodedata import east_asian_width
 

@@ -1,7 +1,5 @@
 """Draws what each node held for one key, from the beginning of a run to its end. Times are in ns."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import groupby, pairwise
 from typing import NamedTuple

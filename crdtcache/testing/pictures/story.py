@@ -4,8 +4,6 @@ Decision: the time axis is not to scale. A race takes a millisecond and a cut ta
 race would be one pixel. Here the room between two events grows with the logarithm of the time between them.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence

@@ -12,8 +12,6 @@ Decision: each element has its light colours as plain attributes, and styles onl
 remove all styles from a notebook's pictures, and some viewers know no CSS variables. Both would show black boxes.
 """
 
-from __future__ import annotations
-
 import re
 from functools import cache
 from html import escape

@@ -4,8 +4,6 @@ A real process takes its connections with it. Here they would add up from seed t
 Both libraries connect again when needed, so an engine that the test shares stays usable.
 """
 
-from __future__ import annotations
-
 import sqlite3
 import sys
 from collections.abc import Callable

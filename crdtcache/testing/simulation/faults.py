@@ -1,7 +1,5 @@
 """What each fault does to a host."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterator, Sequence

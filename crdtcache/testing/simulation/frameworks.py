@@ -4,18 +4,16 @@ Both would turn the exception of a view into a response, so a test in which each
 raise it, as Starlette does.
 """
 
-from __future__ import annotations
-
 import importlib.util
 import sys
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final, NoReturn, TypeAlias
+from typing import Any, Final, NoReturn
 
 from crdtcache.testing.virtual.patches import Patches
 from crdtcache.testing.virtual.scheduler import current, outside, refuse
 
-OnAWorker: TypeAlias = Callable[[Callable[[], Any]], Any]
+type OnAWorker = Callable[[Callable[[], Any]], Any]
 
 _ADAPTERS: Final = {"django": "crdtcache.contrib.django", "flask_caching": "crdtcache.contrib.flask"}
 

@@ -4,8 +4,6 @@ The processes start before the body of the test. So they would go on with the ol
 development database.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, ItemsView, Mapping
 

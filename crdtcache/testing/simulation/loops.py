@@ -1,7 +1,5 @@
 """The event loop of a worker, in which its async handlers and its ASGI app run."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import threading
@@ -9,11 +7,11 @@ from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import trio
 
-Submit: TypeAlias = Callable[[Awaitable[Any]], Future[Any]]
+type Submit = Callable[[Awaitable[Any]], Future[Any]]
 """Begins a task in the loop, with the context of the calling thread."""
 
 

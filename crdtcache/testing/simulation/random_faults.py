@@ -1,7 +1,5 @@
 """Draws faults from the seed, one at a time, and aims some of them at requests."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Runs a test for many seeds, and reduces a failure to the steps that suffice."""
 
-from __future__ import annotations
-
 import inspect
 import re
 import sys
@@ -121,7 +119,7 @@ class _SeedSearch:
             try:
                 self._test(sim)
                 sim.settle()  # so that no request's error goes unseen
-            except (ConfigError, SkipTest):
+            except ConfigError, SkipTest:
                 raise
             except _failures() as error:
                 return _Failure(sim, error)

@@ -6,8 +6,6 @@ A lock usually lasts longer than a whole test. So in some seeds one stall outlas
 requests are held up until those have expired.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import random

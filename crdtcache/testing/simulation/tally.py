@@ -1,7 +1,5 @@
 """Counts what the runs of a chaos test have exercised, so that one which has tested nothing cannot pass."""
 
-from __future__ import annotations
-
 import math
 import warnings
 from collections import Counter, defaultdict

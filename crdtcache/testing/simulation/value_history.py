@@ -4,8 +4,6 @@ It reads the table of a host's first replica. A lookup would count as a use, and
 of each write, so neither would leave the run as it is.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections import defaultdict
 from collections.abc import Sequence

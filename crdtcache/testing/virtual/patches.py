@@ -4,8 +4,6 @@ A replacement takes the place of the original under each global name of each mod
 too. One that some object keeps beyond the simulation acts as the original from then on.
 """
 
-from __future__ import annotations
-
 import ctypes
 import gc
 import sys

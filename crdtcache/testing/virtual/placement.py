@@ -5,8 +5,6 @@ The test runs on no host, so its own nodes are private. It may use them until it
 does when rows are created. Later on, an invalidation that missed the cluster would look like a bug of the service.
 """
 
-from __future__ import annotations
-
 import os
 import tempfile
 from collections.abc import Callable, Mapping, Sequence

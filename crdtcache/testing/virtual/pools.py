@@ -4,8 +4,6 @@ Otherwise one host's job would run in another's thread. And after the simulation
 has ended.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor

@@ -6,8 +6,6 @@ Decision: transactions take turns from their first statement on, and wait for lo
 each pause would end in "database is locked", which the database server of production would not raise.
 """
 
-from __future__ import annotations
-
 import sqlite3
 import weakref
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """The threads, locks and queues of simulated threads. Events, conditions and futures are made of these."""
 
-from __future__ import annotations
-
 import _thread
 import queue
 import threading

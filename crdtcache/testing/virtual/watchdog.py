@@ -1,7 +1,5 @@
 """Notices in real time that the one running thread of a simulation is stuck, and says where."""
 
-from __future__ import annotations
-
 import sys
 import threading
 import time

@@ -10,8 +10,6 @@ Decision: no package is imported here. The encodings use the modules that the pr
 peer cannot make a process import anything. Each module of this folder is loaded with the first object that needs it.
 """
 
-from __future__ import annotations
-
 import functools
 import importlib
 import sys

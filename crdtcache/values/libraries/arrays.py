@@ -4,8 +4,6 @@ Most scalars of numpy are stored as the Python values that they equal (`values.s
 as a time with nanoseconds, are stored like an array without dimensions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Tables of pyarrow, and frames and series of polars, as streams of Arrow IPC. Polars writes them by itself."""
 
-from __future__ import annotations
-
 import io
 import struct
 import sys

@@ -7,8 +7,6 @@ two columns of one name. A column that Arrow has no exact type for, such as one 
 Each column costs some 50 µs to read. So a wide frame stores its columns of each numpy dtype as one array instead.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterable
 from datetime import timezone, tzinfo

@@ -3,8 +3,6 @@
 A secret is stored as its content, like any other text. A codec that encrypts hides it (`values.custom_codec`).
 """
 
-from __future__ import annotations
-
 import ipaddress
 import sys
 from collections.abc import Callable

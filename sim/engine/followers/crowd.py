@@ -1,7 +1,5 @@
 """All followers of a world. It starts and ends them, finds their upstreams, and tells the checks what they do."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 

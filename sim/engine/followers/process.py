@@ -1,7 +1,5 @@
 """A process that follows, as `crdtcache.followers.connection` and `follower_driver` run it."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Protocol
 

@@ -1,7 +1,5 @@
 """Carries out what `followers.protocol.role_machine` decides, as `runtime.lifecycle` does in a real process."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Protocol
 

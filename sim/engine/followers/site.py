@@ -1,7 +1,5 @@
 """The world, as followers and their upstreams see it."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Protocol
 

@@ -1,7 +1,5 @@
 """One connection between a follower and its upstream: ordered frames, and then its end."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterator
 

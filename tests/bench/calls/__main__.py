@@ -5,8 +5,6 @@ processes, less what they take while idle. It includes the work that a call leav
 The time is the median in the caller. A call that "waits" returns when both hosts have its change.
 """
 
-from __future__ import annotations
-
 import argparse
 import multiprocessing
 import os

@@ -3,8 +3,6 @@
 A tag is a key with a random token, which each of its values repeats. Concurrent misses all run the function.
 """
 
-from __future__ import annotations
-
 import pickle
 import secrets
 from functools import partial

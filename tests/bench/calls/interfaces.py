@@ -3,8 +3,6 @@
 A framework gets its own backend for Redis. The ports of crdtcache are both compared with a Redis server.
 """
 
-from __future__ import annotations
-
 from http.client import HTTPConnection
 from types import SimpleNamespace
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The calls. Each gets its interface and a name that no other row has had."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """Makes the calls of one row of the table, in the worker process of one side."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import time

@@ -1,7 +1,5 @@
 """Prints what each event costs the healthy hosts. The figures depend only on the code and the seed."""
 
-from __future__ import annotations
-
 import argparse
 import math
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Sends the same traffic through each event, and counts what the healthy hosts see."""
 
-from __future__ import annotations
-
 import itertools
 import math
 from collections.abc import Iterator, Mapping

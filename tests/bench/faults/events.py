@@ -1,7 +1,5 @@
 """The events, by the names that the command takes."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """Simulated hosts in the production set-up, which find each other by one DNS name, as pods do."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial

@@ -4,8 +4,6 @@ In the region at one end of each bad link, one host deletes keys and another cal
 both ends read permissions with `partition_ttl`. The first `SETTLING_S` of the fault do not count.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 import random

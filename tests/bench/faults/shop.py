@@ -1,7 +1,5 @@
 """A service with sessions, permissions, ever new rows and one popular query."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """One bad host, or one bad query, costs the healthy hosts little."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.bench.faults.costs import Costs, measure

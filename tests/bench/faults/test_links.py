@@ -1,7 +1,5 @@
 """A bad link between two regions costs little more than its detour."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.bench.faults.links import DETOUR_MS, LINK_EVENTS, measure_link, percentile

@@ -1,7 +1,5 @@
 """The processes of one set-up: the relay, and in each region a host with its workers and perhaps a Redis."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

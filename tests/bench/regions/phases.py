@@ -1,7 +1,5 @@
 """What is measured in each phase of the shop."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Iterable, Iterator

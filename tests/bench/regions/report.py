@@ -1,7 +1,5 @@
 """Tables and a chart, from the JSON files of `regions` and `pages`. Each cell is the median of the runs."""
 
-from __future__ import annotations
-
 import argparse
 import json
 from collections.abc import Iterable, Iterator

@@ -4,8 +4,6 @@ The rivals are set up as a careful team would. They keep their connections, read
 loaded rows in the background, and pay for no TLS and no sliding expiry. With write-through, loads use SET NX.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import pickle

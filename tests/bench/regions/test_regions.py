@@ -1,7 +1,5 @@
 """The parts of the section `regions` that need no processes."""
 
-from __future__ import annotations
-
 import gzip
 import struct
 from xml.etree import ElementTree as ET

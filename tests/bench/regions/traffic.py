@@ -1,7 +1,5 @@
 """Which worker reads or changes which row, and when. Region r has the workers 2r and 2r + 1."""
 
-from __future__ import annotations
-
 import gzip
 import random
 import struct

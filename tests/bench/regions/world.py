@@ -3,8 +3,6 @@
 The network has delays, but no loss, no slow start and no limit of bandwidth.
 """
 
-from __future__ import annotations
-
 import asyncio
 import multiprocessing
 import os

@@ -1,7 +1,5 @@
 """The products of the site. At full load, loading one costs next to nothing, so that only the cache is measured."""
 
-from __future__ import annotations
-
 import os
 import random
 import time

@@ -1,7 +1,5 @@
 """The cost of a request beside Redis, and the hit ratio where they tie: `python -m tests.bench.service.compare`."""
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Iterator
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """Runs the site on simulated hosts of this machine, and puts it under load."""
 
-from __future__ import annotations
-
 import os
 import secrets
 import shutil

@@ -4,8 +4,6 @@ The network has no loss and no limit of bandwidth. The relays wait by `select`, 
 millisecond of an event loop.
 """
 
-from __future__ import annotations
-
 import multiprocessing
 import select
 import socket

@@ -6,8 +6,6 @@ expired or was deleted. Two of five pages extend a session, as with sessions of 
 The hosts reach each other and Redis through a delayed network. At the end of each case, Redis moves to another region.
 """
 
-from __future__ import annotations
-
 import argparse
 import random
 import time

@@ -4,8 +4,6 @@ It fails on a failed request, a lost session, hosts that disagree afterwards, or
 The replicas grow until their replication logs are full, after about 65,000 requests. Those must fit the first half.
 """
 
-from __future__ import annotations
-
 import argparse
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The states in which `pages` measures the hosts of a site, and the rows that lead there."""
 
-from __future__ import annotations
-
 import random
 import time
 

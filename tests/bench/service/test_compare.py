@@ -1,7 +1,5 @@
 """The hit ratio at which Redis begins to win."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.bench.service.compare import Row, break_even

@@ -1,7 +1,5 @@
 """The model of Django's backend, from django.md and Django's own manual. Its keys are those of the node."""
 
-from __future__ import annotations
-
 from fnmatch import fnmatchcase
 from math import inf
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Results that the model knows only in part. Each is equal to all results of the product that fit it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import datetime
 

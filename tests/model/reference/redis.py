@@ -1,7 +1,5 @@
 """The model of the Redis port, from ports.md and the manual of Redis. A tuple among the arguments is several words."""
 
-from __future__ import annotations
-
 import json
 from contextlib import nullcontext
 from fnmatch import fnmatchcase

@@ -1,7 +1,5 @@
 """The digest: whatever happens to a map, the tree is the one made anew from it; equal maps have equal roots."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -6,8 +6,6 @@ delivery. The tuning is so small that logs overflow, dots run out, repairs are h
 After each step the oracle checks safety; after a calm the replicas must agree.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

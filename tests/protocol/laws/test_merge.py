@@ -4,8 +4,6 @@ Contents that differ under one version are a duplicated identity; the laws hold 
 would never agree.
 """
 
-from __future__ import annotations
-
 import random
 from functools import reduce
 from itertools import permutations

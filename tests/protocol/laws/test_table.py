@@ -1,7 +1,5 @@
 """The table: eviction is least-recently-used to within a generation; the limits hold; nothing else is lost."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Iterator
 from itertools import pairwise

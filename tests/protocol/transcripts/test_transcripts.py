@@ -4,8 +4,6 @@
 read before it is committed.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -4,8 +4,6 @@ Each takes the `service` module of its process. Without the middleware, one that
 `WRITES`, `READS` and `LOADERS` list the ways in which an entry point can serve `put`, `get` and `load`.
 """
 
-from __future__ import annotations
-
 from tests.swarm.entry_points import async_django, async_node, django_cache, dogpile_region, flask_cache, node
 
 ENTRY_POINTS = {

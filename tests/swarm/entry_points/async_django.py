@@ -1,7 +1,5 @@
 """Handlers that await the async versions of the calls of Django's cache."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from django.core.cache import cache

@@ -1,7 +1,5 @@
 """Handlers that await the async versions of `Node`'s calls."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Handlers that use Django's cache and sessions."""
 
-from __future__ import annotations
-
 import time
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Handlers that use a region of dogpile.cache."""
 
-from __future__ import annotations
-
 from dogpile.cache.api import NO_VALUE
 
 WRITES = READS = LOADERS = ("one", "many")

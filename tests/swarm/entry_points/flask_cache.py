@@ -1,7 +1,5 @@
 """Handlers that use Flask-Caching and Flask-Session."""
 
-from __future__ import annotations
-
 import time
 from contextlib import contextmanager
 

@@ -1,7 +1,5 @@
 """What the holder of a lock reports."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 

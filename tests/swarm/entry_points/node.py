@@ -1,7 +1,5 @@
 """Handlers that make the blocking calls of `Node`."""
 
-from __future__ import annotations
-
 import json
 import time
 from contextlib import closing, nullcontext, suppress

@@ -1,7 +1,5 @@
 """The work of a bulk job, for any cache that has `set` and `set_many`."""
 
-from __future__ import annotations
-
 from collections import Counter
 from time import sleep
 

@@ -4,8 +4,6 @@ Random requests suit the promises that hold under any faults. A tour suits those
 refresh or a timeout. The name of a tour is the rule that it judges.
 """
 
-from __future__ import annotations
-
 import inspect
 from dataclasses import replace
 from random import Random

@@ -1,7 +1,5 @@
 """The backends of Django, Flask-Caching and dogpile.cache (docs/django.md, frameworks.md)."""
 
-from __future__ import annotations
-
 from fractions import Fraction
 from time import sleep
 

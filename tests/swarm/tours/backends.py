@@ -1,7 +1,5 @@
 """Makes the backends of Django, Flask-Caching and dogpile.cache, with the options that a tour needs."""
 
-from __future__ import annotations
-
 from dogpile.cache import make_region
 from flask_caching import Cache
 

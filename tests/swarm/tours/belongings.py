@@ -3,8 +3,6 @@
 A kind is a generator. It makes its entries, yields, changes them on the host `here`, and yields a check of one worker.
 """
 
-from __future__ import annotations
-
 from time import sleep, time
 
 from tests.swarm.tours.guide import node, sessions

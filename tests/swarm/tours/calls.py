@@ -1,7 +1,5 @@
 """The options of single calls, on the node and on a namespace, sync and async (docs/values.md, events.md)."""
 
-from __future__ import annotations
-
 from time import sleep, time
 
 from tests.swarm.tours.guide import SPREAD_S, node

@@ -1,7 +1,5 @@
 """Tours that bring a fault, and judge what the manual promises for it, mostly with a time."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from time import sleep
 

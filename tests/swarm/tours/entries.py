@@ -1,7 +1,5 @@
 """Plain values, namespaces, events and the adapters (docs/values.md, events.md, waiting.md, django.md)."""
 
-from __future__ import annotations
-
 from datetime import date
 from decimal import Decimal
 from time import sleep

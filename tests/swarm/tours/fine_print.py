@@ -1,7 +1,5 @@
 """Sentences of the manual on two features that meet (docs/cached.md, events.md)."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from itertools import islice
 from time import sleep

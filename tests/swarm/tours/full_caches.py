@@ -1,7 +1,5 @@
 """Drills about what a full cache keeps (docs/memory.md, sessions.md, counters.md)."""
 
-from __future__ import annotations
-
 from time import sleep
 
 from crdtcache import LockError, ValueTooLarge

@@ -1,7 +1,5 @@
 """Cached functions and their options (docs/cached.md, transactions.md, regions.md)."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from time import sleep
 

@@ -1,7 +1,5 @@
 """What a tour works with: workers on several hosts, a database, and `expect`."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import threading

@@ -4,8 +4,6 @@ After two such faults, the judges of random requests demand little. But a host t
 know the cache, and must not show an old value.
 """
 
-from __future__ import annotations
-
 from time import sleep
 
 from tests.swarm import web

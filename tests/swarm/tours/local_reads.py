@@ -3,8 +3,6 @@
 Either acts on an entry later than the call that has caused it, so a removal may come in between (docs/workers.md).
 """
 
-from __future__ import annotations
-
 from functools import partial
 from time import sleep
 

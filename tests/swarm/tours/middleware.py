@@ -1,7 +1,5 @@
 """The next request sees a write, however that was made (docs/sessions.md)."""
 
-from __future__ import annotations
-
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
 from time import sleep

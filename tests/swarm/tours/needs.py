@@ -1,7 +1,5 @@
 """Decorators that say where a drill runs: in a set-up of its own, or after another drill in the set-up of that one."""
 
-from __future__ import annotations
-
 NEEDS: dict[str, dict] = {}
 """The fields of `SetUp` that a drill needs, by its name."""
 

@@ -1,7 +1,5 @@
 """Drills that take each kind of state through a fault (docs/workers.md, memory.md, guarantees.md)."""
 
-from __future__ import annotations
-
 from time import sleep
 
 from tests.swarm.tours import drills

@@ -1,7 +1,5 @@
 """Drills in which a replica, a source or a clock fails (docs/waiting.md, workers.md, cached.md)."""
 
-from __future__ import annotations
-
 from time import sleep
 
 from crdtcache import LockError, LockNotOwnedError, NoAnswer

@@ -4,8 +4,6 @@ A change alone leaves a gap where the result was, which is easy to notice. Here 
 slower call ends, or that call ends before the news of the change can reach its host.
 """
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 from itertools import product

@@ -1,7 +1,5 @@
 """Cached pages of Flask and FastAPI (docs/responses.md)."""
 
-from __future__ import annotations
-
 import inspect
 from time import sleep
 

@@ -3,8 +3,6 @@
 Each ordered pair of changes has a key of its own, in a namespace of its own. So all pairs share one fault.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import product
 from time import sleep, time

@@ -1,7 +1,5 @@
 """Drills for the second time: what has worked once must work again after a fault, an error or an idle time."""
 
-from __future__ import annotations
-
 from time import sleep
 
 from crdtcache import LockError

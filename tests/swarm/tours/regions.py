@@ -1,7 +1,5 @@
 """Drills with a second region, a partition or a bad link (docs/regions.md, guarantees.md, counters.md)."""
 
-from __future__ import annotations
-
 from contextlib import contextmanager
 from time import sleep
 

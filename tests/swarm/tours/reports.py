@@ -1,7 +1,5 @@
 """Drills for what a call says about itself in a fault, and after it (docs/waiting.md, counters.md, workers.md)."""
 
-from __future__ import annotations
-
 from time import sleep
 
 from crdtcache import LockNotOwnedError, NoAnswer

@@ -1,7 +1,5 @@
 """Drills for results and pages that are built from others, at each stage of a partition (docs/guarantees.md)."""
 
-from __future__ import annotations
-
 from functools import partial
 from time import sleep
 

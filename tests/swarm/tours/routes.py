@@ -1,7 +1,5 @@
 """Promises that need a route of one framework (docs/responses.md, cached.md)."""
 
-from __future__ import annotations
-
 from time import sleep
 
 import fastapi

@@ -1,7 +1,5 @@
 """Runs of a cached function that fail, are cancelled or leave their caller (docs/cached.md)."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from contextvars import ContextVar

@@ -1,7 +1,5 @@
 """Sessions, locks, one-time codes and rate limits (docs/sessions.md, counters.md, django.md)."""
 
-from __future__ import annotations
-
 from time import sleep, time
 
 import limits

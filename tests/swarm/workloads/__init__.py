@@ -1,7 +1,5 @@
 """Each workload draws its `requests(clients)`, and makes the `checks(calls, promises)` of its guarantees."""
 
-from __future__ import annotations
-
 from tests.swarm.workloads import (
     codes,
     counters,

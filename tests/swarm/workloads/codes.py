@@ -1,7 +1,5 @@
 """A one-time code has exactly one winner among the connected nodes of a region (docs/counters.md)."""
 
-from __future__ import annotations
-
 from itertools import permutations
 
 from tests.swarm.clients import AT_THE_END

@@ -3,8 +3,6 @@
 Each increment is another power of four, so the digits of a sum say how often it has counted.
 """
 
-from __future__ import annotations
-
 from tests.swarm.history import Check, answered, named
 
 _BASE = 4

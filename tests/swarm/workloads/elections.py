@@ -3,8 +3,6 @@
 `claim` stores a missing key without a pin, and `elect` begins a job. Both return whether they have won.
 """
 
-from __future__ import annotations
-
 from itertools import combinations, permutations
 
 from tests.swarm.clients import AT_THE_END

@@ -4,8 +4,6 @@
 in a sample of the rows, with None for a missing row.
 """
 
-from __future__ import annotations
-
 from tests.swarm.clients import AT_THE_END
 from tests.swarm.history import Check, answered, named
 

@@ -4,8 +4,6 @@
 database, invalidate, and return it.
 """
 
-from __future__ import annotations
-
 from tests.swarm.clients import entry_point_of
 from tests.swarm.entry_points import ENTRY_POINTS
 from tests.swarm.history import Check, answered, named

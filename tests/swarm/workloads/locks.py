@@ -3,8 +3,6 @@
 `hold` returns a `Held`, or None if it did not get the lock.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from tests.swarm.clients import AT_THE_END

@@ -3,8 +3,6 @@
 `authorize` and `revoke` are as `load` and `change`. Reads are rare, because each may replace a stale value.
 """
 
-from __future__ import annotations
-
 from tests.swarm.history import Check, answered
 from tests.swarm.plan import PARTITION_TTL
 from tests.swarm.workloads.loads import reuses

@@ -3,8 +3,6 @@
 The sessions of a run fit their share, so a full cache does not justify the loss of one.
 """
 
-from __future__ import annotations
-
 from tests.swarm.history import Check, answered, named
 from tests.swarm.promises import SPREAD_S
 

@@ -4,8 +4,6 @@
 another host, which has a copy of the old value. It returns the time at which it first saw the new one, or None.
 """
 
-from __future__ import annotations
-
 from tests.swarm.history import Check, answered, named
 from tests.swarm.plan import OF_LINKS, SetUp, region_of
 from tests.swarm.promises import FAILOVER_S, LEASE_S

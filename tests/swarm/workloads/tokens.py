@@ -3,8 +3,6 @@
 `issue` stores a token, and `look_up` reads it. `take` is a `pop`, and `offer` a `setdefault` with another value.
 """
 
-from __future__ import annotations
-
 from crdtcache import NoAnswer
 from tests.swarm.history import Check, answered, named
 

@@ -1,7 +1,5 @@
 """The later write wins, a delete holds, an entry expires, and a value in use stays (docs/guarantees.md)."""
 
-from __future__ import annotations
-
 from math import inf
 
 from tests.swarm.clients import entry_point_of

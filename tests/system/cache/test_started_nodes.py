@@ -1,7 +1,5 @@
 """Handlers, watches and long keys of nodes that have a thread, a port or a child process."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

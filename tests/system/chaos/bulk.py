@@ -4,8 +4,6 @@ Two processes are joined by 100 Mbit/s. One writes a small value every 10 ms. In
 writes 8 MB values back to back.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Clients of one node's ports, as programs in other languages and a browser are."""
 
-from __future__ import annotations
-
 import json
 import random
 from urllib.request import urlopen

@@ -1,7 +1,5 @@
 """Fixtures of the chaos tests, and a list of the figures they measured at the end of pytest's output."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.system.chaos.crew import FULL, Workers

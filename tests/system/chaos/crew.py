@@ -6,8 +6,6 @@ Decision: every wait has a bound, and one that fails says what it saw last; a te
 The bounds that the tests name hold with FULL_SIZES=1, on an idle machine. Otherwise each is a minute at least.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import time
@@ -36,7 +34,7 @@ _START_S = 120.0  # a busy machine may import Python's modules for long
 _LOOK_S = 0.01
 
 
-def sized(short: T, full: T) -> T:
+def sized[T](short: T, full: T) -> T:
     """The size for this run."""
     return full if FULL else short
 

@@ -1,7 +1,5 @@
 """The yardstick: a bare trio TCP echo, client and server in processes of their own, nothing of this project in it."""
 
-from __future__ import annotations
-
 import socket
 import time
 from typing import Any

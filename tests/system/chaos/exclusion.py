@@ -9,8 +9,6 @@ pauses  A waiting worker and its replica are stopped for 0.5 to 3 s while anothe
 The exit status is 1 if a trial fails. `test_exclusion.py` runs short forms.
 """
 
-from __future__ import annotations
-
 import argparse
 import logging
 import multiprocessing

@@ -9,8 +9,6 @@ The exit status is 1 if p99 of `get` or `set` is above 1.5 times that of the sin
 if a connection takes more than 64 KiB.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

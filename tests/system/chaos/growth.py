@@ -1,7 +1,5 @@
 """The memory and the open files of a process, and whether they have grown."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from pathlib import Path

@@ -8,8 +8,6 @@ Decision: the verdict is a ratio of medians to the echo's median of the same run
 machines. No test asserts it: what else the machine was doing is not this project's doing.
 """
 
-from __future__ import annotations
-
 import argparse
 import platform
 import sys

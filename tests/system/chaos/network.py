@@ -9,8 +9,6 @@ Decision: namespaces made with `ip netns` instead of a proxy that stops forwardi
 it has read, so the sender's kernel would never see the loss.
 """
 
-from __future__ import annotations
-
 import ctypes
 import json
 import os

@@ -8,8 +8,6 @@ With `--process`, each replica is a process of its own. In the soak, the replica
 killed. Their memory and open files must not grow in the second half.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -1,7 +1,5 @@
 """A process that shares the copy of its host, for `shared_hosts`. It evaluates each line of its input."""
 
-from __future__ import annotations
-
 import json
 import random
 import sys

@@ -12,8 +12,6 @@ simulator must accept the calls of one more client in each process.
 From then on one node is never ended. It shows whether a process grows.
 """
 
-from __future__ import annotations
-
 import argparse
 import random
 import sys

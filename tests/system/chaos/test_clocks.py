@@ -1,7 +1,5 @@
 """Processes whose clocks are ten minutes off."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

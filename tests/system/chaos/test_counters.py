@@ -1,7 +1,5 @@
 """Counters: all nodes add to one number, and it is exact after a cut and a kill."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

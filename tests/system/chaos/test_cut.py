@@ -1,7 +1,5 @@
 """A cut: both sides go on and write and delete the same keys; healed, they agree soon and nothing deleted returns."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

@@ -1,7 +1,5 @@
 """Short forms of the trials in `exclusion`."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 
 import pytest

@@ -4,8 +4,6 @@ Members are waited for a fifth of a second, where the default is an hour: 144 se
 The dead are held for longer than that, so that nothing has to be forced out while somebody is still waited for.
 """
 
-from __future__ import annotations
-
 import time
 
 import pytest

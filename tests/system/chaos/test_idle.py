@@ -1,7 +1,5 @@
 """Equal nodes with nothing to do: OPEN and EQUAL each ten seconds, no entries, and expiry costs no byte more."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

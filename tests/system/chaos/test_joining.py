@@ -1,7 +1,5 @@
 """Many processes join at once: the writer goes on writing, its peers go on seeing, and all are whole in seconds."""
 
-from __future__ import annotations
-
 import statistics
 import time
 

@@ -1,7 +1,5 @@
 """kill -9: the process comes back empty and has everything soon; what had left a killed writer is on all others."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

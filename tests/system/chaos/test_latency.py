@@ -1,7 +1,5 @@
 """The measurement of write-to-visible runs and sees every write once. How long they took is printed, not asserted."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.system.chaos.crew import FULL

@@ -1,7 +1,5 @@
 """Cached functions in two regions that are 100 ms apart, while what they read is changed in both."""
 
-from __future__ import annotations
-
 import random
 import threading
 import time

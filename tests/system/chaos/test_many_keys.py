@@ -1,7 +1,5 @@
 """200,000 keys reach a neighbour: while it listens, and after it was away for longer than the log reaches back."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

@@ -1,7 +1,5 @@
 """Memory: a node with little of it makes no other one forget, and keys that come and go leave nothing behind."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

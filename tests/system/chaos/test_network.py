@@ -1,7 +1,5 @@
 """The network of the tests itself: a cut loses packets without a word, and nothing is left behind."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

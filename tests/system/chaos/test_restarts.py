@@ -1,7 +1,5 @@
 """Processes that are killed and restarted, one after the other or all the time."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

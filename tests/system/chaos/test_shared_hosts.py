@@ -1,7 +1,5 @@
 """Hosts with one copy each, for some seconds. `python -m tests.system.chaos.shared_hosts` makes the real runs."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

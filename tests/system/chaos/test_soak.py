@@ -1,7 +1,5 @@
 """The soak, for some seconds. `python -m tests.system.chaos.soak --minutes 10` is the real one."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 from typing import Any

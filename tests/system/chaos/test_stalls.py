@@ -1,7 +1,5 @@
 """A peer that stalls costs the writer no memory, and delays no other peer."""
 
-from __future__ import annotations
-
 import statistics
 import time
 

@@ -3,8 +3,6 @@
 A write is noted before it is made, and again after it. So the file has each value that a killed process may have sent.
 """
 
-from __future__ import annotations
-
 import json
 import random
 import time

@@ -14,8 +14,6 @@ Decision: what must be seen at the moment it happens (a write becoming visible, 
 here, by the handler of an event; the test asks afterwards. Asking over a pipe at the right moment cannot be done.
 """
 
-from __future__ import annotations
-
 import hashlib
 import logging
 import os
@@ -25,7 +23,7 @@ import time
 from collections.abc import Iterable
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeAlias
+from typing import Any
 
 import trio
 
@@ -40,8 +38,8 @@ from tests.system.chaos.network import enter
 
 __all__ = ["SOAK_TTL_S", "main"]
 
-Order: TypeAlias = dict[str, Any]
-Cache: TypeAlias = Node[str, Any]
+type Order = dict[str, Any]
+type Cache = Node[str, Any]
 _STEP = 256
 SOAK_TTL_S = 3.0
 """The longest time to live that `soak` gives."""

@@ -1,7 +1,5 @@
 """A site of two hosts that has moved from Redis, in each state in which an operator may reach for a tool."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Every running node can be asked by command: workers, forks, restarts, and places that cannot be trusted."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

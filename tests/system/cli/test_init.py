@@ -1,7 +1,5 @@
 """`crdtcache init` prints URLs that nodes read as they were meant, and files that their programs accept."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import shutil

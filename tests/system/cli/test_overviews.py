@@ -1,7 +1,5 @@
 """What an operator sees and pastes has no token, and `clear` removes what `top` shows, or says that it has not."""
 
-from __future__ import annotations
-
 import json
 import socket
 import urllib.request

@@ -1,7 +1,5 @@
 """Each tool that changes or copies data, in each state of a site: exit status 0 means what the tool has printed."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -1,7 +1,5 @@
 """`crdtcache serve` and the commands that ask it: real processes, a real socket, clean signals, exit codes."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """Keys and values of visitors reach an operator's terminal as text: no escape sequence, and no line of their own."""
 
-from __future__ import annotations
-
 import json
 import logging
 import os

@@ -1,7 +1,5 @@
 """A mistake that only a host can notice names its cause in `crdtcache status` and in the log."""
 
-from __future__ import annotations
-
 import os
 import secrets
 import tempfile

@@ -1,7 +1,5 @@
 """An operator finds the mistakes of a set-up from the log of the service and `crdtcache status` alone."""
 
-from __future__ import annotations
-
 import io
 import os
 import re

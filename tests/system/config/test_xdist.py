@@ -1,7 +1,5 @@
 """pytest-xdist: each test process of one run has a cache of its own, whatever port the service names."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -4,8 +4,6 @@ What the simulator proves of the core holds for users only where the driver on t
 does. Here both are run and compared; and changes planted on one side alone show that the comparison can fail.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import zip_longest
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Two nodes that are 20 ms apart, and a node that is alone."""
 
-from __future__ import annotations
-
 import pytest
 
 from crdtcache import Node

@@ -3,8 +3,6 @@
 python -m tests.system.contrib.log_outs 400
 """
 
-from __future__ import annotations
-
 import multiprocessing
 import os
 import random

@@ -1,7 +1,5 @@
 """Runs a test in a process of its own, because a framework is configured once for each process."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import textwrap

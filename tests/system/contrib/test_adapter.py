@@ -1,7 +1,5 @@
 """What all adapters share: a missing framework is named, the first request waits, and counts are not lost."""
 
-from __future__ import annotations
-
 import textwrap
 
 import pytest

@@ -1,7 +1,5 @@
 """What `PARTITION_TTL` and `WAIT_FOR` mean for sessions, counters, locks and the middleware."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 

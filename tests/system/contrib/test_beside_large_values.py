@@ -1,7 +1,5 @@
 """Confirmed writes of two healthy hosts, while a value of 6 MB needs 2.4 seconds to cross their link."""
 
-from __future__ import annotations
-
 import random
 import time
 from contextlib import contextmanager

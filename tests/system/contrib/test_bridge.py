@@ -1,7 +1,5 @@
 """The bridge beside a real Redis: races between its two writes, the copy, locks and the evidence."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import sys

@@ -1,7 +1,5 @@
 """The bridge beside a Redis that is silent, full or shared, and the commands' checks of their own results."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import secrets

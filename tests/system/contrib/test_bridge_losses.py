@@ -1,7 +1,5 @@
 """The bridge's commands tell a key that was lost from one that was deleted."""
 
-from __future__ import annotations
-
 import shutil
 from contextlib import contextmanager
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Celery's signals start the node."""
 
-from __future__ import annotations
-
 from tests.system.contrib.support import script
 
 

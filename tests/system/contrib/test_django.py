@@ -1,7 +1,5 @@
 """Django's cache backend, without a server."""
 
-from __future__ import annotations
-
 from crdtcache import Node
 from tests.system.contrib.support import DJANGO, script
 

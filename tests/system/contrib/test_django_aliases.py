@@ -1,7 +1,5 @@
 """The aliases of one Django site: they start together, and a NAMESPACE keeps their keys apart."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 
 import pytest

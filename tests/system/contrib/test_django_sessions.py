@@ -1,7 +1,5 @@
 """Django's session engine: logins and logouts across workers."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.system.contrib.log_outs import undone

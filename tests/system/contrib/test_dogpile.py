@@ -1,7 +1,5 @@
 """The backend of dogpile.cache."""
 
-from __future__ import annotations
-
 import pytest
 from dogpile.cache import make_region
 from dogpile.cache.api import NO_VALUE

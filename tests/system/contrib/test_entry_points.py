@@ -3,8 +3,6 @@
 A "no" is checked too: it shows that the check can fail, and that the table does not promise too little.
 """
 
-from __future__ import annotations
-
 import asyncio
 import http.client
 import secrets

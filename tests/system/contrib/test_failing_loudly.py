@@ -1,7 +1,5 @@
 """An adapter neither hides a refusal nor ignores a variable."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """FastAPI's lifespan and dependency."""
 
-from __future__ import annotations
-
 from tests.system.contrib.support import script
 
 

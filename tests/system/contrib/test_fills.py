@@ -1,7 +1,5 @@
 """Through each adapter, a removal beats the `set` that follows a miss, and the cache follows Django's transactions."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """No request undoes a log-out of Flask-Session or Django, and a log-in that succeeds is stored."""
 
-from __future__ import annotations
-
 import os
 from concurrent.futures import ThreadPoolExecutor
 

@@ -1,7 +1,5 @@
 """The backend of Flask-Caching."""
 
-from __future__ import annotations
-
 import io
 import logging
 

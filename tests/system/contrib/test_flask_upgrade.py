@@ -1,7 +1,5 @@
 """Flask-Caching without a prefix, beside workers of 0.13.0, which store its keys as they are."""
 
-from __future__ import annotations
-
 import flask
 import pytest
 

@@ -1,7 +1,5 @@
 """An adapter that is given a node says which settings it cannot apply."""
 
-from __future__ import annotations
-
 import pytest
 from flask import Flask
 from flask_caching import Cache

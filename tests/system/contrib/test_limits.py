@@ -1,7 +1,5 @@
 """The storage of `limits`."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from concurrent.futures import ThreadPoolExecutor

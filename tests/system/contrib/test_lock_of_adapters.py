@@ -1,7 +1,5 @@
 """The lock that Django's backend and dogpile.cache share."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest

@@ -1,7 +1,5 @@
 """The middleware that lets a client read its own writes."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 from wsgiref.util import FileWrapper

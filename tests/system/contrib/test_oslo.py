@@ -1,7 +1,5 @@
 """oslo.cache chooses the backend by a configuration file alone. `frameworks/test_keystone.py` runs a whole service."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.extras import needed

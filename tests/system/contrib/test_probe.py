@@ -1,7 +1,5 @@
 """The probe passes only when all caches of the process are ready, and leaves other requests alone."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """A host joins its cluster although nothing has used its cache, so that it gets the log-outs of the others."""
 
-from __future__ import annotations
-
 import os
 import re
 

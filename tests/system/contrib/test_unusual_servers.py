@@ -1,7 +1,5 @@
 """Under eventlet and under uWSGI without threads, a node works or names the cure."""
 
-from __future__ import annotations
-
 import sys
 from importlib.util import find_spec
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Child processes over pipes: answers, reports, a kill, an end in order, and nothing left behind."""
 
-from __future__ import annotations
-
 import os
 import sys
 

@@ -1,7 +1,5 @@
 """The whole demo, for real: a short run holds and says so in JSON, and Ctrl-C leaves nothing behind."""
 
-from __future__ import annotations
-
 import json
 import os
 import pty

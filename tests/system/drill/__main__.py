@@ -3,8 +3,6 @@
 `one-unit` is the service under systemd without a unit for the replica, so that its workers start one.
 """
 
-from __future__ import annotations
-
 import argparse
 import subprocess
 import sys

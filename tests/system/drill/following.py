@@ -3,8 +3,6 @@
 It needs root. No request may fail, no log-in may be lost, and no log-out may be undone.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import random

@@ -4,8 +4,6 @@ The drill itself is the first process of its own PID, mount and network namespac
 and all of it ends with the drill.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import stat

@@ -1,7 +1,5 @@
 """The commands, variables, time limits and start-up code of production, from `crdtcache init` and the manual."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -3,8 +3,6 @@
 The hosts go through a rolling deploy, a restart of all, and a restart of a region that is cut off. It needs root.
 """
 
-from __future__ import annotations
-
 import argparse
 import re
 import subprocess

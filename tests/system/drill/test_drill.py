@@ -1,7 +1,5 @@
 """The recipes of the manual keep all users logged in. `python -m tests.system.drill` also runs the other pairs."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

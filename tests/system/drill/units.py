@@ -1,7 +1,5 @@
 """A machine whose units and shell commands run as the files of `crdtcache init --systemd` say."""
 
-from __future__ import annotations
-
 import json
 import shlex
 import signal

@@ -1,7 +1,5 @@
 """HTTP clients behind a load balancer with sticky routing. Each knows whether it should be logged in."""
 
-from __future__ import annotations
-
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager

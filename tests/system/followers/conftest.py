@@ -1,7 +1,5 @@
 """The folder by which processes know that they are of one host, and more time for answers."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path

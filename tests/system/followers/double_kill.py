@@ -5,8 +5,6 @@
 The workers live, and read all the time. In each round the host that deletes changes, and so does the age of the values.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

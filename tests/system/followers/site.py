@@ -1,7 +1,5 @@
 """Hosts of one production site on loopback addresses, whose workers compute what the test tells them. Linux only."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -4,8 +4,6 @@ Two hosts with two workers each load, invalidate, clear and let expire some rows
 replica is killed. A file that all workers map is their database, and says which changes were confirmed.
 """
 
-from __future__ import annotations
-
 import argparse
 import mmap
 import os

@@ -1,7 +1,5 @@
 """Followers in the process of the test, and processes with a node that compute what the test tells them."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """A confirmed `add` or a lock outlasts a failover, and a key that nobody has won stays free."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """A follower asks for many keys in few round trips."""
 
-from __future__ import annotations
-
 import pytest
 
 from crdtcache.followers.connection import Connection

@@ -1,7 +1,5 @@
 """Bulk writers at each entry point, while their replica is silent or slow. No accepted write is lost."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """A cancelled call leaves no lock without a holder, and no invalidation undone."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import subprocess

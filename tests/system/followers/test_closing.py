@@ -1,7 +1,5 @@
 """A closed follower goes on as a cache of its own process."""
 
-from __future__ import annotations
-
 from crdtcache.followers.connection import Connection
 from tests.system.followers.support import led
 

@@ -3,8 +3,6 @@
 It cannot find that pid, just as for a worker of another container, which it would await for a minute.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

@@ -1,7 +1,5 @@
 """A follower decides as a replica does, whatever its own cache has room for."""
 
-from __future__ import annotations
-
 import time
 from concurrent.futures import ThreadPoolExecutor
 

@@ -1,7 +1,5 @@
 """Handlers with `scope="one"` run once for each event, also if only followers on other hosts have them."""
 
-from __future__ import annotations
-
 import threading
 from contextlib import ExitStack
 from itertools import count

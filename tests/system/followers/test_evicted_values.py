@@ -1,7 +1,5 @@
 """A follower gets a value from the disk of its upstream with the answer to its first request."""
 
-from __future__ import annotations
-
 import pytest
 
 from crdtcache import Node

@@ -1,7 +1,5 @@
 """In a worker, a read of a session asks and writes nothing while much of its TTL is left. The replica extends it."""
 
-from __future__ import annotations
-
 import tempfile
 from pathlib import Path
 

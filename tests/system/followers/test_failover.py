@@ -1,7 +1,5 @@
 """A worker that has lost its replica follows a neighbour (N14), and nobody waits for a replica that is dead."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import time

@@ -1,7 +1,5 @@
 """A failover on real processes with TLS. `test_failover.py` has the rules, in virtual time."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

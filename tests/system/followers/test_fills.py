@@ -1,7 +1,5 @@
 """A follower that gets no answer for the key of a fill leaves the decision to its replica."""
 
-from __future__ import annotations
-
 from tests.system.followers.support import led
 from tests.unit.loading.test_fills import elsewhere, request
 

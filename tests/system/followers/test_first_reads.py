@@ -1,7 +1,5 @@
 """A host that has just started has its values in shared memory before a worker reads them."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 
 import pytest

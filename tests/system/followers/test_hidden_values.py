@@ -1,7 +1,5 @@
 """Workers return no deleted value while the successor of their killed replica cannot bootstrap."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

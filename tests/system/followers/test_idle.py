@@ -1,7 +1,5 @@
 """The loop of an idle follower sleeps until its next keepalive, and is woken for what other threads leave to it."""
 
-from __future__ import annotations
-
 import threading
 
 from crdtcache.followers import driver

@@ -1,7 +1,5 @@
 """A worker's listing is whole or raises, whatever its replica does. And so is the cart of the manual."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import contextmanager
 

@@ -1,7 +1,5 @@
 """The only replica is killed during an import. A disk loses no write, and without one the wait reports the loss."""
 
-from __future__ import annotations
-
 import threading
 import time
 

@@ -1,7 +1,5 @@
 """A wait fails if an increment of its worker may have ended with the replica, and only then."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 

@@ -1,7 +1,5 @@
 """Followers spread over equally near replicas, and a move from one replica to another loses nothing."""
 
-from __future__ import annotations
-
 import socket
 import sys
 import threading

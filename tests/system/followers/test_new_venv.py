@@ -1,7 +1,5 @@
 """The replica process follows a deploy into a new venv, and stays where it is while both venvs are in use."""
 
-from __future__ import annotations
-
 import shutil
 import sys
 import time

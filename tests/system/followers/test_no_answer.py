@@ -1,7 +1,5 @@
 """Silence of the replica, or a replica that is still being filled, is no reason to grant a lock or to end a session."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

@@ -1,7 +1,5 @@
 """The replica process keeps the entries through each orderly end: of its container, of its last worker, of a reload."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """The ports for Redis clients and web clients, and `web_app()`, in a node that follows or changes its role."""
 
-from __future__ import annotations
-
 import asyncio
 import tempfile
 

@@ -1,7 +1,5 @@
 """The replica process stays in the cluster while a server replaces its workers, and still leaves in order at a stop."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

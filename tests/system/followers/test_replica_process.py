@@ -1,7 +1,5 @@
 """`one_copy_per_host="process"`: who starts the replica of a host, how long it lives, and what reaches its workers."""
 
-from __future__ import annotations
-
 import json
 import logging
 import os

@@ -1,7 +1,5 @@
 """`crdtcache serve` as the replica of a host, and processes whose settings differ from those of their host."""
 
-from __future__ import annotations
-
 import os
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """`Sessions` in a follower, whose replica may be unresponsive."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import sys

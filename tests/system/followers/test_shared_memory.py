@@ -3,8 +3,6 @@
 `ROUNDS=1000 python -m pytest tests/system/followers/test_shared_memory.py` is the long run.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import time

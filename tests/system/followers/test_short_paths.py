@@ -1,7 +1,5 @@
 """A short path gives the answers of the long one, and a function with an unlisted option does not take it."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import Counter, namedtuple

@@ -1,7 +1,5 @@
 """Progress counts in bytes: a job behind a slow link loses nothing, and delays nobody. Most hosts are simulated."""
 
-from __future__ import annotations
-
 import random
 import subprocess
 import sys

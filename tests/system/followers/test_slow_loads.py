@@ -1,7 +1,5 @@
 """Sixteen callers of a slow function, in four workers of two new hosts that have a replica process each."""
 
-from __future__ import annotations
-
 import sys
 import time
 from contextlib import ExitStack

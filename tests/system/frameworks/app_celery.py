@@ -1,7 +1,5 @@
 """A Celery app without a broker process: tasks and results are files in the folder that TASKS names."""
 
-from __future__ import annotations
-
 import os
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A Celery app whose tasks use Django's cache. Tasks and results are files in the folder that TASKS names."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A Django project in one file: `gunicorn -w 2 tests.system.frameworks.app_django`, or this file as manage.py."""
 
-from __future__ import annotations
-
 import os
 import sys
 import time

@@ -1,7 +1,5 @@
 """A FastAPI app, for `uvicorn --workers 2`: a node by the lifespan, and by the dependency."""
 
-from __future__ import annotations
-
 import os
 import time
 

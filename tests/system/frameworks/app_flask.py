@@ -1,7 +1,5 @@
 """A Flask app, for `gunicorn --preload -w 3`: Flask-Caching, on a node that ran before the workers were forked."""
 
-from __future__ import annotations
-
 import os
 import time
 

@@ -1,7 +1,5 @@
 """A Django site at one step of its move from Redis, for `test_moving`. This module is also its settings."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The site of `app_moving` in Flask."""
 
-from __future__ import annotations
-
 import os
 import secrets
 from pathlib import Path

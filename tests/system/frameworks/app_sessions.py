@@ -1,7 +1,5 @@
 """A Django site with its stock session engine in the cache, for `test_recycling`."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import time

@@ -3,8 +3,6 @@
 This module is also its settings.
 """
 
-from __future__ import annotations
-
 import os
 
 from django.core.wsgi import get_wsgi_application

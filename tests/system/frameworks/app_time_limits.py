@@ -1,7 +1,5 @@
 """A job for Celery and RQ that uses a full cache until its time limit strikes. It reports to the Redis at BROKER."""
 
-from __future__ import annotations
-
 import json
 import os
 import random

@@ -1,7 +1,5 @@
 """Django's own cache tests, from its source distribution."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

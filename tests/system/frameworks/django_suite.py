@@ -3,8 +3,6 @@
 Its backend tests are a mixin for any backend in `CACHES`. Its middleware tests name locmem, and get this backend.
 """
 
-from __future__ import annotations
-
 import sys
 import unittest
 

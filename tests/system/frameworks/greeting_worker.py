@@ -1,7 +1,5 @@
 """A worker for `gunicorn -k`, whose clients know when it has accepted their connection."""
 
-from __future__ import annotations
-
 from gunicorn.workers.sync import SyncWorker
 
 

@@ -1,7 +1,5 @@
 """Two controllers with Keystone and Placement, in regions that a test can cut apart. Keystone has one database."""
 
-from __future__ import annotations
-
 import grp
 import http.client
 import json

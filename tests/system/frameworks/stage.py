@@ -1,7 +1,5 @@
 """A host as a process of its own, with every warning an error, asked over HTTP, stopped as a person would."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import os

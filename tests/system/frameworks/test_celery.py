@@ -1,7 +1,5 @@
 """Celery's prefork pool: each child is a member of its own, and leaves before it is ended."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Celery replaces a child after each task, and the child ends by `os._exit`. Its node started at its first use."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Django's backend does what `RedisCache` does: any value, whole responses, writes that the next request sees."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

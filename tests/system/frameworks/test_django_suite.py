@@ -1,7 +1,5 @@
 """Django's own cache tests hold for the backend."""
 
-from __future__ import annotations
-
 import re
 
 

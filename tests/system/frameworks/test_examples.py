@@ -1,7 +1,5 @@
 """The examples for frameworks on all pages: each runs as it stands in its own process, and is then used."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Real workers of Celery and RQ end jobs by their time limits, at random moments. JOBS=500 makes a long run."""
 
-from __future__ import annotations
-
 import json
 import os
 import random

@@ -1,7 +1,5 @@
 """A Jupyter kernel: its cells run inside an asyncio loop, are run twice, are interrupted, and share a node."""
 
-from __future__ import annotations
-
 import nbformat
 from nbclient import NotebookClient
 from traitlets.config import Config

@@ -4,8 +4,6 @@ KEYSTONE_VENV names a folder for an environment with Keystone, which is then kep
 KEYSTONE_ROUNDS repeats each race.
 """
 
-from __future__ import annotations
-
 import os
 import secrets
 import tempfile

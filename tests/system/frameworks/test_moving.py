@@ -1,7 +1,5 @@
 """A site under gunicorn on two hosts moves from Redis and back, while users log in, log out and edit."""
 
-from __future__ import annotations
-
 import random
 import re
 import signal

@@ -3,8 +3,6 @@
 `OUTAGES=10` runs ten freezes of 3 s, with both ways of sharing a replica.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import os

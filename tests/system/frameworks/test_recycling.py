@@ -3,8 +3,6 @@
 `python -m tests.system.frameworks.test_recycling 10000` is the long run. It also prints how long lookups took.
 """
 
-from __future__ import annotations
-
 import http.client
 import signal
 import sys

@@ -3,8 +3,6 @@
 `OUTAGES=10` runs ten pauses of 8 s and ten kills.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

@@ -343,7 +343,7 @@ def test_a_function_below_two_pages_on_two_hosts_runs_once(serve):
         return lambda: web.get(f"/?page={page}").json(), token
 
     with LocalCluster(2) as cluster, ThreadPoolExecutor(2) as pool:
-        (first, _), (second, token) = map(host, cluster, (1, 2))
+        (first, _), (second, token) = map(host, cluster, (1, 2), strict=False)
         answers = [pool.submit(first)]
         eventually(lambda: runs)
         assert cluster.converged()

@@ -1,7 +1,5 @@
 """Servers with worker processes: each worker is a member of its own, and what one writes all have."""
 
-from __future__ import annotations
-
 import signal
 import socket
 import subprocess

@@ -3,8 +3,6 @@
 SITE_CHANGES=1000 makes so many changes of one session, and ADD_ROUNDS=1000 so many rounds of simultaneous `add`.
 """
 
-from __future__ import annotations
-
 import http.client
 import json
 import os

@@ -3,8 +3,6 @@
 Superset pins most of its libraries, so it needs an environment of its own. SUPERSET_VENV names a folder for that.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Whether a process uses the extension, and what it says if it does not."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Other builds than the usual one: with musl, under the sanitizers, and without the extension."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

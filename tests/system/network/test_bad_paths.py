@@ -1,7 +1,5 @@
 """Paths that drop large packets, and a port that another service has."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

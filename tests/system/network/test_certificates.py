@@ -1,7 +1,5 @@
 """Encryption and certificates on real connections."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys
@@ -36,7 +34,7 @@ async def test_nothing_of_keys_values_or_names_travels_in_clear_text():
                 heard.extend(data)
                 await sink.send_all(data)
             await sink.send_eof()
-        except (trio.BrokenResourceError, trio.ClosedResourceError):
+        except trio.BrokenResourceError, trio.ClosedResourceError:
             pass
 
     first = Party("payments-7", secret=b"s3cret", cluster="classified")

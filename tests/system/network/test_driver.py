@@ -1,7 +1,5 @@
 """The driver on loopback sockets: ports, addresses, names, full buffers and other threads."""
 
-from __future__ import annotations
-
 import gc
 import logging
 import socket

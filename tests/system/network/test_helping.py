@@ -1,7 +1,5 @@
 """While the thread that reads the sockets waits for the GIL, a lookup steps aside, or helps a follower's."""
 
-from __future__ import annotations
-
 import itertools
 import sys
 import threading

@@ -1,7 +1,5 @@
 """Large values between real nodes in two regions, over a network with a delay that is also cut."""
 
-from __future__ import annotations
-
 import os
 import secrets
 import time

@@ -1,7 +1,5 @@
 """Ports that a new user names in `peers=`."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

@@ -1,7 +1,5 @@
 """A node's life in trio, asyncio and threads: three of them share a key, leave, come back, and break nothing."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket

@@ -1,7 +1,5 @@
 """Without a secret, a cache serves only the account that runs it, and the workers that its process has forked."""
 
-from __future__ import annotations
-
 import os
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """Real nodes with too little memory for their keys."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import time

@@ -1,7 +1,5 @@
 """A secret is changed by three rolling restarts, under writes: no write is lost, and no node is ever alone."""
 
-from __future__ import annotations
-
 import itertools
 from contextlib import AsyncExitStack
 

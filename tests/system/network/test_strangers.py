@@ -1,7 +1,5 @@
 """An open port: what strangers, floods and a listener on the path can do to a node that has a secret."""
 
-from __future__ import annotations
-
 import logging
 from contextlib import suppress
 from functools import partial

@@ -1,7 +1,5 @@
 """Addresses in text, names with a dead name server, and every way in which listening can fail."""
 
-from __future__ import annotations
-
 import errno
 import socket
 import threading

@@ -1,7 +1,5 @@
 """Frequent writes share frames. Single writes, and those that somebody waits for, leave at once."""
 
-from __future__ import annotations
-
 import time
 from contextlib import ExitStack
 

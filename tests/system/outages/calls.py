@@ -3,8 +3,6 @@
 Each call gets a key of its own, whose value is `OLD`. The calls that store a value store `NEW`.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime

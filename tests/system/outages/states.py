@@ -3,8 +3,6 @@
 The first worker of the first host makes the calls. The second one stores the entries before, and reads them afterwards.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import time
@@ -124,7 +122,7 @@ def _make(call: Call, it: Any) -> tuple[object, float]:
     try:
         result = call.run(it, call.key)
         result = _plain(asyncio.run(finish(result)) if inspect.isawaitable(result) else result)
-    except (NoAnswer, LockError):
+    except NoAnswer, LockError:
         result = RAISES
     except (KeyError, ValueError, CounterError, SessionEnded) as error:  # the answers for a missing key
         result = type(error).__name__

@@ -1,7 +1,5 @@
 """What each call does in an outage: the rows of the table in docs/waiting.md, and the calls that belong to each."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 MISSES = "misses, or changes nothing"  # the manual has the `answer` of each such row instead

@@ -1,7 +1,5 @@
 """Each public call keeps its row of the manual's table in each state of a worker, and so the rules of an outage."""
 
-from __future__ import annotations
-
 from functools import cache
 
 import pytest

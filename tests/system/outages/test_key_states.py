@@ -3,8 +3,6 @@
 Each call is made on a key in that state, and must do what it does on a deleted key, or on one that is in memory.
 """
 
-from __future__ import annotations
-
 import ast
 from functools import cache, partialmethod
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The middleware's own 503, in real frameworks, after no replica has answered for the whole outage timeout."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 from itertools import repeat

@@ -1,7 +1,5 @@
 """The rules of an outage in the cases that need a second worker, a second host or a special entry."""
 
-from __future__ import annotations
-
 import asyncio
 from contextvars import Context
 from functools import partial

@@ -1,7 +1,5 @@
 """The last writes of a process reach the peers and the disk: those in `atexit`, and those before `os._exit`."""
 
-from __future__ import annotations
-
 import os
 import pickle
 import subprocess

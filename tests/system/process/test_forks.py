@@ -1,7 +1,5 @@
 """Forks: each child is a member of its own that has what its parent had, and shares no socket with it."""
 
-from __future__ import annotations
-
 import copy
 import json
 import os

@@ -1,7 +1,5 @@
 """Finalizers and signal handlers that call the cache in the middle of its own change: no deadlock, nothing broken."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import textwrap

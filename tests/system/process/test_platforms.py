@@ -1,7 +1,5 @@
 """Windows and macOS, by stand-ins: what works there works, and the rest says why it cannot."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

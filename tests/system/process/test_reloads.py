@@ -1,7 +1,5 @@
 """Reloaded code: whatever loads an application again, one node of it goes on running."""
 
-from __future__ import annotations
-
 import importlib
 import os
 import signal

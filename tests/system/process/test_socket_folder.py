@@ -1,7 +1,5 @@
 """The sockets of a running node outlast the programs that clean the folder for temporary files."""
 
-from __future__ import annotations
-
 import shutil
 import socket
 import tempfile

@@ -1,7 +1,5 @@
 """The switch interval is short only during turns, and the application's own comes back exactly."""
 
-from __future__ import annotations
-
 import os
 import sys
 import threading

@@ -3,8 +3,6 @@
 Each call is struck at one place after the other. STRIKES=100000 tries all of them.
 """
 
-from __future__ import annotations
-
 import gc
 import inspect
 import itertools

@@ -1,7 +1,5 @@
 """Importing this makes Python on Linux look as it does on Windows, to all modules that are imported later."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import selectors

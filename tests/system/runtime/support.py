@@ -1,7 +1,5 @@
 """Pods on loopback addresses, and a relay that stands for a virtual IP or for distance."""
 
-from __future__ import annotations
-
 import queue
 import socket
 import threading

@@ -1,7 +1,5 @@
 """When `partition_ttl` begins and ends for real processes: a start from the disk, a kill, a successor, `forget`."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 import sys

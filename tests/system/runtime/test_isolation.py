@@ -1,7 +1,5 @@
 """A node with peers is cut off all the same if they are all on its host, or all in its region."""
 
-from __future__ import annotations
-
 import sys
 from contextlib import ExitStack
 

@@ -1,7 +1,5 @@
 """A process that was stopped does not serve what was deleted meanwhile, if it reads by a call that may wait."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

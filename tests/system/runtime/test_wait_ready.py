@@ -1,7 +1,5 @@
 """How real nodes join: siblings, virtual IPs, restarted seeds, reused addresses, and addresses that lead nowhere."""
 
-from __future__ import annotations
-
 import itertools
 import logging
 import sys

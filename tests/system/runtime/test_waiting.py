@@ -1,7 +1,5 @@
 """Elections and confirmed writes between nodes that have threads and sockets of their own."""
 
-from __future__ import annotations
-
 import os
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, ExitStack

@@ -1,7 +1,5 @@
 """`wait_replicated` with a version: whom it asks for acks, and whom later waits skip after it."""
 
-from __future__ import annotations
-
 import pytest
 
 from crdtcache import Version

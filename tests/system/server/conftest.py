@@ -1,7 +1,5 @@
 """Fixtures of the tests of the ports."""
 
-from __future__ import annotations
-
 import pytest
 
 from crdtcache.core.map import large_values

@@ -1,7 +1,5 @@
 """Random commands for a Redis server, most of them valid, and what of the replies can be compared."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import hiredis

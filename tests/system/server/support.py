@@ -1,7 +1,5 @@
 """A node with a port for Redis clients, and a connection that shows each reply as Python objects."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -4,8 +4,6 @@ If redis-server is installed, random commands are sent to both, and the recorded
 `python -m tests.system.server.test_against_redis` writes them again.
 """
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import time

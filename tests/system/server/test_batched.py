@@ -1,7 +1,5 @@
 """Many writes of one turn have the effect of single ones, whatever they replace."""
 
-from __future__ import annotations
-
 from crdtcache.core.entry import LIVE
 from crdtcache.testing import LocalCluster
 from tests.system.server.support import Peer, door, hear, port_of

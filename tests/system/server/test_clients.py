@@ -4,8 +4,6 @@ The Python packages are the extra `redis-clients`. Those from npm are installed 
 versions of `npm/package-lock.json`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import importlib
 import json

@@ -1,7 +1,5 @@
 """Databases 1 to 15 are namespaces, and database 0 is the rest. `answers.txt` compares their commands with Redis."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

@@ -1,7 +1,5 @@
 """`/metrics` has one set of series for a host, whose counters stay right while its processes come and go."""
 
-from __future__ import annotations
-
 import sys
 import tempfile
 

@@ -1,7 +1,5 @@
 """SET NX has one winner among connected nodes, and only its own client waits."""
 
-from __future__ import annotations
-
 from contextlib import contextmanager
 
 import pytest

@@ -1,7 +1,5 @@
 """A Redis client that keeps what it has read must not keep a replaced value until its successor has come."""
 
-from __future__ import annotations
-
 from tests.system.server.support import Peer, door, hear
 
 

@@ -1,7 +1,5 @@
 """The port for Redis clients, with real sockets: what they and Python see of each other, and who may connect."""
 
-from __future__ import annotations
-
 import datetime as dt
 import errno
 import socket

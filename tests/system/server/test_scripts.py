@@ -1,7 +1,5 @@
 """Lua scripts: what they may do, and their limits. `answers.txt` compares their replies with those of Redis."""
 
-from __future__ import annotations
-
 import hashlib
 import itertools
 import os

@@ -1,7 +1,5 @@
 """Both ports follow the files of their certificate, and report a port that another program has."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 import sys

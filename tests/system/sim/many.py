@@ -3,8 +3,6 @@
 Their priority is the lowest, so that they take only the time in which the other tests wait.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -4,8 +4,6 @@ A simulated run depends only on its seed, so its notebook changes only if the co
 with real nodes on an idle machine. Names as arguments select notebooks. Needs `pip install -e '.[notebooks]'`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

@@ -1,7 +1,5 @@
 """`python -m sim doctor`: a seed goes the same way in every process."""
 
-from __future__ import annotations
-
 from sim.__main__ import main
 
 

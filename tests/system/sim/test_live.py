@@ -1,7 +1,5 @@
 """Real nodes, watched while they are cut apart."""
 
-from __future__ import annotations
-
 from crdtcache.testing import LocalCluster
 from sim.reports import plots
 from sim.reports.live import Scene, fetch_ms

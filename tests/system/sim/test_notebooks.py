@@ -1,7 +1,5 @@
 """Every notebook runs from top to bottom, and was committed with its pictures."""
 
-from __future__ import annotations
-
 import os
 import re
 

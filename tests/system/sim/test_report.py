@@ -1,7 +1,5 @@
 """The report of a run: one file that loads nothing, holds what it should, and is drawn by a real browser."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

@@ -3,8 +3,6 @@
 And whatever else takes many runs, on both cores: one seed of each scenario, and planted bugs until they are found.
 """
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest

@@ -4,8 +4,6 @@ Each line of input is `[folder, seed, first step, calls]`. The child does the st
 `durability="safe"`, and prints how many are confirmed. Without a seed it only waits for the migration of its folder.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import os

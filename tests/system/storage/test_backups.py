@@ -1,7 +1,5 @@
 """`crdtcache backup` and `restore`: on nodes that go on writing, on several clusters, and on copies that went wrong."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import shutil

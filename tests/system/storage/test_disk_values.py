@@ -1,7 +1,5 @@
 """Evicted values on disk, beside peers and slow threads."""
 
-from __future__ import annotations
-
 import os
 import time
 

@@ -1,7 +1,5 @@
 """Early load (S2): the next replica of a host starts from the folder, while the former one still saves there."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 
 import pytest

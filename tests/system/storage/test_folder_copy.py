@@ -1,7 +1,5 @@
 """A joiner with an empty folder starts from the files of a neighbour, with real sockets and files."""
 
-from __future__ import annotations
-
 import logging
 import threading
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """A real disk that is full, and then has room again: a small file system in memory."""
 
-from __future__ import annotations
-
 import logging
 import os
 import re

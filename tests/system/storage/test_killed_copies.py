@@ -3,8 +3,6 @@
 `COPY_KILLS=30` tries that many moments for each of the two.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import threading

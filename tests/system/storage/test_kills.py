@@ -3,8 +3,6 @@
 `KILL_SEEDS=100` makes it a long run.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import random

@@ -1,7 +1,5 @@
 """V7 with real sockets and files: a rolling deploy onto empty folders keeps the evicted values."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 
 import pytest

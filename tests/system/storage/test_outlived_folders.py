@@ -1,7 +1,5 @@
 """An old folder is given up if the hosts that went on without it are back without their disks, and only then."""
 
-from __future__ import annotations
-
 import pytest
 
 from crdtcache.testing import Simulation, sleep

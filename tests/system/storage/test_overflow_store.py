@@ -1,7 +1,5 @@
 """`overflow=` beside real Redis servers."""
 
-from __future__ import annotations
-
 import logging
 import os
 import signal

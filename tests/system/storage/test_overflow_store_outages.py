@@ -1,7 +1,5 @@
 """No answer is no miss: lookups of evicted values while their store, a shard of it, or their disk is silent."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

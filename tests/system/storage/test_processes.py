@@ -1,7 +1,5 @@
 """A folder that several processes use."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from multiprocessing import get_context

@@ -1,7 +1,5 @@
 """A command that root runs leaves the folder of `path=` to the user of the service."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -3,8 +3,6 @@
 Key GC forgets a session that no replica has in memory.
 """
 
-from __future__ import annotations
-
 import time
 
 import pytest

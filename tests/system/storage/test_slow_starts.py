@@ -1,7 +1,5 @@
 """A start waits for its folder as long as the reading goes on, and says how far that is."""
 
-from __future__ import annotations
-
 import logging
 import socket
 import subprocess

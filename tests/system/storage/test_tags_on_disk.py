@@ -1,7 +1,5 @@
 """F3: key GC forgets no tag while a value on a disk needs it, whichever process writes that value."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 
 import pytest

@@ -1,7 +1,5 @@
 """The faults that strike one link, one process, a disk, or the middle of a call."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Each setting of a node works in a `LocalCluster` or is refused, and so is each fault."""
 
-from __future__ import annotations
-
 import pytest
 
 from crdtcache import TLS, ConfigError, Node

@@ -1,7 +1,5 @@
 """A test run has a cache of its own, in which time can move, whatever the environment names."""
 
-from __future__ import annotations
-
 import gc
 import os
 import subprocess

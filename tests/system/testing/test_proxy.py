@@ -1,7 +1,5 @@
 """The relay with raw sockets: it delays each way, keeps the order, passes the greeting on, and cuts for real."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

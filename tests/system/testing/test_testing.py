@@ -1,7 +1,5 @@
 """`crdtcache.testing`: what a user's tests are built on must itself do what it says."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """PostgreSQL and MariaDB servers of the test's own, each on a Unix socket in a temporary folder."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

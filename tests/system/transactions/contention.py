@@ -4,8 +4,6 @@
 With a fourth argument, "blind", the cache does not see the transactions: the checks must then fail.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import random

@@ -1,7 +1,5 @@
 """Each rule of Django's transactions, once. A program of its own, because Django is configured once in a process."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import time

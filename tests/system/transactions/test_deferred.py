@@ -1,7 +1,5 @@
 """`with cache.deferred()`, and the rules that hold for every kind of transaction."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import threading

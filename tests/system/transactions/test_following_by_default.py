@@ -1,7 +1,5 @@
 """The cache follows SQLAlchemy's sessions without a call. That holds for a process, so each case has one."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.extras import needed

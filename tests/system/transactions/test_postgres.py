@@ -1,7 +1,5 @@
 """Transactions of a real PostgreSQL, through Django and through SQLAlchemy. CONTENTION_SECONDS=10 runs longer."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

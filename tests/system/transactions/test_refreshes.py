@@ -1,7 +1,5 @@
 """`refresh_ahead` in whole requests, on a real PostgreSQL. REFRESH_REQUESTS=2000 runs longer."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -4,8 +4,6 @@
 With a fourth argument, "blind", a stale value hides every error: orders must then be lost.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import random

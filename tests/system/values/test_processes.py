@@ -1,7 +1,5 @@
 """Values in a process with other packages, settings or hash seeds, and between nodes with other codecs."""
 
-from __future__ import annotations
-
 import dataclasses
 import os
 import subprocess

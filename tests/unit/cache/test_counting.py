@@ -1,7 +1,5 @@
 """Counters as a service uses them: `incr`, `decr` and `counter` of a node."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from threading import Thread
 

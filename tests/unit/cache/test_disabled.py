@@ -1,7 +1,5 @@
 """A cache that is switched off for a while: nothing is found, nothing is stored, nothing breaks."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 
 import pytest

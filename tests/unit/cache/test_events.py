@@ -1,7 +1,5 @@
 """Events: what is told, to whom, in which order and thread; and that a handler can break nothing."""
 
-from __future__ import annotations
-
 import logging
 import threading
 

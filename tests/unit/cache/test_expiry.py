@@ -1,7 +1,5 @@
 """Conditions and times of entries, on a clock of the test's own."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 
 import pytest

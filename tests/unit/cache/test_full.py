@@ -1,7 +1,5 @@
 """A full cache through `Node`: what it says about its memory, and what the calls of a namespace cost."""
 
-from __future__ import annotations
-
 import sys
 
 import pytest

@@ -1,7 +1,5 @@
 """`on` takes its handler after the kinds, as most libraries for events do."""
 
-from __future__ import annotations
-
 import pytest
 
 from crdtcache import ArgumentTypeError, Node

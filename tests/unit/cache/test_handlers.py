@@ -1,7 +1,5 @@
 """Handlers have a thread of their own: they may block, fail, write, fork and close, and delay only each other."""
 
-from __future__ import annotations
-
 import sys
 import threading
 import time

@@ -1,7 +1,5 @@
 """The keys that a follower keeps for its running decisions."""
 
-from __future__ import annotations
-
 from crdtcache.followers.protocol.held_keys import HeldKeys
 
 

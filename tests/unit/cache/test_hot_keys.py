@@ -1,7 +1,5 @@
 """The keys that are looked up most, from a random sample."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

@@ -1,7 +1,5 @@
 """An election waits until a silent member must have noticed its pause, and grants no lock that has expired since."""
 
-from __future__ import annotations
-
 import inspect
 
 import pytest

@@ -1,7 +1,5 @@
 """Q1 to Q3: a lock or a used code outlasts the `add` of another region that replaces its entry."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack, suppress
 
 import pytest

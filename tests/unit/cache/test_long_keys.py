@@ -1,7 +1,5 @@
 """A key that a visitor wrote never raises: text beyond the limit, file names that are not UTF-8."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

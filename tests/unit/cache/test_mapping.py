@@ -1,7 +1,5 @@
 """A node that was never started is an in-process mapping."""
 
-from __future__ import annotations
-
 import collections
 
 import pytest

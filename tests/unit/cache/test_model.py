@@ -1,7 +1,5 @@
 """Threads share a node; a node shows what a plain dict with expiry times shows."""
 
-from __future__ import annotations
-
 import threading
 
 import pytest

@@ -1,7 +1,5 @@
 """A node that has peers but was never started says so at its first wait, or after some seconds of use."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """`partition_ttl`: which values it limits, and for how long."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

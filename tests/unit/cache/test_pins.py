@@ -1,7 +1,5 @@
 """Pinned entries on one node: `set(pin=True)` and a confirmed `add`. tests/protocol/test_pins.py has the replicas."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

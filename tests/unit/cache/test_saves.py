@@ -1,7 +1,5 @@
 """A `set` with `if_present` undoes no removal, and is an ordinary `set` otherwise."""
 
-from __future__ import annotations
-
 import pytest
 
 from crdtcache import Node

@@ -1,7 +1,5 @@
 """The memo of valid envelopes saves the parsing, shows no invalidated value, and stays within its bytes."""
 
-from __future__ import annotations
-
 import tracemalloc
 
 import pytest

@@ -1,7 +1,5 @@
 """A node that has left its cluster says so when it is used."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import pytest

@@ -1,7 +1,5 @@
 """Events to iterate over: in a thread, in trio, in asyncio; a slow reader loses the oldest and is told how many."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import sys

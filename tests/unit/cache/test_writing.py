@@ -1,7 +1,5 @@
 """Attacks on writes: other threads, handlers and signals come in the middle of them."""
 
-from __future__ import annotations
-
 import signal
 import sys
 import threading

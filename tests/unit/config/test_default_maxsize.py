@@ -1,7 +1,5 @@
 """Raising `max_bytes` alone gives a larger cache, and a condition tells if the default `maxsize` ends it."""
 
-from __future__ import annotations
-
 import pytest
 
 from crdtcache import Node

@@ -1,7 +1,5 @@
 """A node's arguments from an environment and from a URL, and every way to get them wrong."""
 
-from __future__ import annotations
-
 import inspect
 import json
 import os

@@ -1,7 +1,5 @@
 """Every entry point knows where its settings came from, and says what seems wrong about them."""
 
-from __future__ import annotations
-
 import traceback
 
 import pytest

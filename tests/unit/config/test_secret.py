@@ -1,7 +1,5 @@
 """Secrets from files, with whitespace and quotes around them, and text that only looks like one."""
 
-from __future__ import annotations
-
 import base64
 import random
 import string

@@ -1,7 +1,5 @@
 """Slips in files of variables and secrets are named, and no message shows a secret."""
 
-from __future__ import annotations
-
 import base64
 import random
 

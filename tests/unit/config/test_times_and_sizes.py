@@ -1,7 +1,5 @@
 """Times and sizes as users write them."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from fractions import Fraction

@@ -4,8 +4,6 @@ Each result means the same, is refused with its cause, or is itself a well-forme
 or a dash, but only with a warning. `URL_SEEDS=200` searches longer.
 """
 
-from __future__ import annotations
-
 import base64
 import html
 import json

@@ -1,7 +1,5 @@
 """CRDTCACHE_URL and `preset=production`: one URL means the same everywhere, and no message shows its secret."""
 
-from __future__ import annotations
-
 import json
 import logging
 import os

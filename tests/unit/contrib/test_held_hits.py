@@ -1,7 +1,5 @@
 """With `slack`, nobody is refused early and the stated bound holds, whatever happens to the workers and the network."""
 
-from __future__ import annotations
-
 import math
 import os
 import random

@@ -1,7 +1,5 @@
 """Quotes and comments, which an ini file passes on to an adapter's options."""
 
-from __future__ import annotations
-
 import pytest
 
 from crdtcache import Node

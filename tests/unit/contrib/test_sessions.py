@@ -1,7 +1,5 @@
 """`Sessions` on replicas. Followers and outages are in tests/system/followers/test_sessions.py."""
 
-from __future__ import annotations
-
 from uuid import UUID
 
 import pytest

@@ -1,7 +1,5 @@
 """What goes out: state and not history, bounded frames, control first, and nothing when nothing is new."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 

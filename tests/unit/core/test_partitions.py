@@ -1,7 +1,5 @@
 """B4: when a seed without a running member counts as unreachable."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """One encoded delta serves all regions, unless it has a regional value."""
 
-from __future__ import annotations
-
 import pytest
 
 from crdtcache.core.wire.regional import regional_key

@@ -1,7 +1,5 @@
 """The board: aligned, never wider or higher than the terminal, plain without one; the figures it shows."""
 
-from __future__ import annotations
-
 import io
 import re
 

@@ -1,7 +1,5 @@
 """The command line: versions, help, and errors that name the number and the limit, all without starting anything."""
 
-from __future__ import annotations
-
 import pytest
 
 from crdtcache import __version__

@@ -1,7 +1,5 @@
 """The verdict on made-up evidence: it holds where everything holds, and each thing that can go wrong is named."""
 
-from __future__ import annotations
-
 import pytest
 
 from crdtcache.demo.verdict import Arrivals, Facts, Ledger, decide, honours, percentile, stamp_ms

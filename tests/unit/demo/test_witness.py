@@ -1,7 +1,5 @@
 """A process records its events: own and remote writes, latencies, and keys that return after a delete."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

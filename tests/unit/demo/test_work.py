@@ -1,7 +1,5 @@
 """The work and the world: analysis of real modules, Zipf's law, the pools of the script, delays, the schedule."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 

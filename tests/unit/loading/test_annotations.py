@@ -1,7 +1,5 @@
 """Annotations that cannot be resolved switch nothing off, and keys do not depend on the version of Python."""
 
-from __future__ import annotations
-
 import importlib.util
 import itertools
 import sys

@@ -1,7 +1,5 @@
 """`background=` says where a refresh runs."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 

@@ -1,7 +1,5 @@
 """`cached_many`: one call for the missing ids, whose results are ordinary entries."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import threading

@@ -4,8 +4,6 @@
 7 what hosts and test suites do with a cached function, 8 what was missing. Kind 4, values, is in `tests/unit/values`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import enum
 import functools

@@ -1,7 +1,5 @@
 """Cached functions: keys, the handle, methods, and results that must not bury a newer write."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import logging

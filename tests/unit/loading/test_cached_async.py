@@ -1,7 +1,5 @@
 """Cached coroutine functions, in trio and in asyncio, and callers of both that wait for one run."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import threading

@@ -5,7 +5,7 @@ import enum
 import re
 import sys
 import types
-from typing import Annotated, Generic, Literal, NamedTuple, TypeVar
+from typing import Annotated, Literal, NamedTuple, TypeVar
 
 import pytest
 
@@ -16,7 +16,7 @@ pydantic = needed("pydantic")
 T = TypeVar("T")
 
 
-class Page(pydantic.BaseModel, Generic[T]):
+class Page[T](pydantic.BaseModel):
     items: list[T]
 
 
@@ -27,7 +27,7 @@ def model(label, **options):
 def with_validator(word):
     class Answer(pydantic.BaseModel):
         label: str
-        next: "Answer | None" = None
+        next: Answer | None = None
 
         @pydantic.field_validator("label")
         @classmethod

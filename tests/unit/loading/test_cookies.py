@@ -1,7 +1,5 @@
 """A response that sets a cookie reaches only the caller that has made it."""
 
-from __future__ import annotations
-
 import itertools
 
 import pytest

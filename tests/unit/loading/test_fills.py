@@ -1,7 +1,5 @@
 """A `set` after a miss in the same request is a fill: a removal in between beats it, and nothing else does."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import contextmanager, nullcontext
 from contextvars import Context

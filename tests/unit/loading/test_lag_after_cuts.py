@@ -1,7 +1,5 @@
 """A cut also stalls the database's replica, so the results that `source_lag` covers end soon after the heal."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.memory import MemoryCluster

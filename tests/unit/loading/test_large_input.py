@@ -1,7 +1,5 @@
 """Large arguments and results are not copied whole."""
 
-from __future__ import annotations
-
 import hashlib
 import tracemalloc
 from collections import OrderedDict

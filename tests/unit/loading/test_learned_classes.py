@@ -1,7 +1,5 @@
 """A process accepts the record classes that its cached functions have returned, and no others."""
 
-from __future__ import annotations
-
 import enum
 from dataclasses import dataclass, make_dataclass
 

@@ -1,7 +1,5 @@
 """A result has the tags of the cached calls that it made, and those that its function added while it ran."""
 
-from __future__ import annotations
-
 import contextvars
 import threading
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """A namespace is a mapping of its own over the keys of one node."""
 
-from __future__ import annotations
-
 import asyncio
 import uuid
 

@@ -1,7 +1,5 @@
 """A large batch stores the tags that it has inherited once, and they work as if each result had them."""
 
-from __future__ import annotations
-
 import contextvars
 import threading
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """A result is never fresher than its parts, whether a load or a writer stores it."""
 
-from __future__ import annotations
-
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """While a source is down, callers get the stale result at once, and one of them asks it now and then."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

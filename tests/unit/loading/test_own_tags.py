@@ -1,7 +1,5 @@
 """A clear or an invalidation reaches each result by a tag that the function gives to it, and nothing else."""
 
-from __future__ import annotations
-
 import asyncio
 import enum
 import importlib.util

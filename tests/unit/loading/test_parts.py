@@ -1,7 +1,5 @@
 """A result ends with the cached results that its run has used, and with the tags of the values that it has read."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from itertools import islice

@@ -1,7 +1,5 @@
 """The short way to a key gives the key of the long way, or none."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

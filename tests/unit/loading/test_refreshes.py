@@ -1,7 +1,5 @@
 """Who refreshes a result and when: stale times, `keep_stale`, `refresh_ahead` and `soft_timeout`."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import sqlite3

@@ -1,7 +1,5 @@
 """The advice of errors about keys is safe to follow, and the side effects of a route stay with its own caller."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """With default options, no caller gets the result of another call, and no refusal is hidden."""
 
-from __future__ import annotations
-
 import dataclasses
 import errno
 import sqlite3

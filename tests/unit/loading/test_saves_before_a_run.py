@@ -1,7 +1,5 @@
 """Runs decide what `writes` and `put` store, and a function checks by a run whether it may take saved values."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

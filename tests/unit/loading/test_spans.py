@@ -1,7 +1,5 @@
 """OpenTelemetry sees each run of a function, and nothing of a hit."""
 
-from __future__ import annotations
-
 import itertools
 import sys
 from types import ModuleType, SimpleNamespace

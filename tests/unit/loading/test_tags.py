@@ -1,7 +1,5 @@
 """Tags: one write invalidates all values that have one, and a tag that is lost never brings an old value back."""
 
-from __future__ import annotations
-
 import threading
 from concurrent.futures import ThreadPoolExecutor
 

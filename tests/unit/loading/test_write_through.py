@@ -1,7 +1,5 @@
 """`writes` and `invalidates`: what a function changes elsewhere is changed in the cache too, by one line above it."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import inspect

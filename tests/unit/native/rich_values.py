@@ -1,7 +1,5 @@
 """Random values of all the types that MessagePack lacks, with the unusual classes that the C code must leave alone."""
 
-from __future__ import annotations
-
 import dataclasses
 import enum
 import functools

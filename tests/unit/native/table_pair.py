@@ -3,8 +3,6 @@
 Each step is a method that takes its choices from a `random.Random`. So hypothesis and seeded runs share the steps.
 """
 
-from __future__ import annotations
-
 from itertools import islice
 
 from crdtcache.core.clock import PIN

@@ -1,7 +1,5 @@
 """Whatever the decoder admits of a damaged frame, both tables store it alike. FUZZ_SEEDS=5000 makes a long run."""
 
-from __future__ import annotations
-
 import os
 import random
 

@@ -1,7 +1,5 @@
 """The native table stays whole if Python code runs in the middle of a call, or a call is wrong."""
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import os

@@ -1,7 +1,5 @@
 """The native table answers every call as the Python table does. TABLE_SEEDS=500 makes a long run."""
 
-from __future__ import annotations
-
 import os
 import random
 

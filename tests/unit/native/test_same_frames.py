@@ -1,7 +1,5 @@
 """The extension reads and refuses frames of acks and single writes as the Python code does."""
 
-from __future__ import annotations
-
 import msgpack
 import pytest
 

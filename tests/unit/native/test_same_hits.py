@@ -1,7 +1,5 @@
 """The hit of a cached function in C must use the key that the Python code makes, and must not call Python code."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import inspect
@@ -47,7 +45,7 @@ FUNCTIONS = [
 def outcome(call, args, kwargs):
     try:
         return call(*args, **kwargs)
-    except (TypeError, AttributeError):
+    except TypeError, AttributeError:
         return TypeError
 
 

@@ -3,8 +3,6 @@
 FUZZ_SEEDS=5000 makes a long run.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import shutil

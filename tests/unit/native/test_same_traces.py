@@ -1,7 +1,5 @@
 """The simulator gives the same trace on both tables. TRACE_SEEDS=34 runs so many seeds of each scenario."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

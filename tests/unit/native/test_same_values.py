@@ -3,8 +3,6 @@
 `python -m tests.unit.native.test_same_values SECONDS` goes on with further seeds for so long.
 """
 
-from __future__ import annotations
-
 import gc
 import re
 import struct

@@ -1,7 +1,5 @@
 """The values of a replica are in shared memory before a follower wants them, and stay there while writes pass."""
 
-from __future__ import annotations
-
 import os
 from contextlib import contextmanager
 from itertools import count

@@ -1,7 +1,5 @@
 """A large native table hides the keys of a cleared namespace in steps, and lookups miss them from the beginning."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

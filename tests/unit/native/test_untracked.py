@@ -1,7 +1,5 @@
 """Python's garbage collector stops all threads, so it must not visit the collections that grow with the cache."""
 
-from __future__ import annotations
-
 import gc
 import sys
 

@@ -1,7 +1,5 @@
 """Links with `secret=` or `tls=`: who joins, who is told why not, and what a listener on the path sees."""
 
-from __future__ import annotations
-
 import os
 import ssl
 import tempfile

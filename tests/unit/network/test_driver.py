@@ -1,7 +1,5 @@
 """Drivers on a network in memory, in one trio run on a mock clock: they converge, and bad neighbours change nothing."""
 
-from __future__ import annotations
-
 import logging
 from contextlib import suppress
 from dataclasses import replace

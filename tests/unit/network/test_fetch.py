@@ -1,7 +1,5 @@
 """`fetch`: an evicted value comes back from another node, before any loader runs."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

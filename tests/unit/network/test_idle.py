@@ -1,7 +1,5 @@
 """A driver without writes sleeps until its deadline, and a write that moves the deadline ends that sleep."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

@@ -1,7 +1,5 @@
 """A module may wait at its top level, even if a task imports it, as the workers of uvicorn do."""
 
-from __future__ import annotations
-
 import asyncio
 import runpy
 

@@ -1,7 +1,5 @@
 """The clocks of the system: a suspended machine is one whose process stalled, not one whose clock was set."""
 
-from __future__ import annotations
-
 import time
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """Event loops are told apart, also while another thread imports one."""
 
-from __future__ import annotations
-
 import sys
 from types import ModuleType
 

@@ -1,7 +1,5 @@
 """Tokens are cut from keys and from the log, whatever the key is called. Ordinary keys stay as they are."""
 
-from __future__ import annotations
-
 import base64
 import logging
 import random

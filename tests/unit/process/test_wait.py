@@ -1,7 +1,5 @@
 """Waits of a node end in time, also where a test has frozen the clocks."""
 
-from __future__ import annotations
-
 import _thread
 import asyncio
 import time

@@ -1,7 +1,5 @@
 """Clusters of three regions in memory, and a tap on their bytes."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests import memory_network

@@ -1,7 +1,5 @@
 """What an operator sees of a bad or dead link: `status`, its lines, the metrics and the conditions."""
 
-from __future__ import annotations
-
 import pytest
 
 from crdtcache.cli.output import overview_lines

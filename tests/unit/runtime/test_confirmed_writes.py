@@ -1,7 +1,5 @@
 """A waiting writer sends one frame, and the answer wakes it."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 

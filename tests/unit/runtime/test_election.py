@@ -1,7 +1,5 @@
 """`add(confirm="region")` has one winner among connected nodes, and counters that begin with it lose nothing."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor

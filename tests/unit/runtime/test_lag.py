@@ -1,7 +1,5 @@
 """What the callers and operators of two regions see while the connection between them is too slow."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

@@ -1,7 +1,5 @@
 """Who waits until others have what was written is told the truth, soon, and never waits for who is gone."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """What a node was told, what it counts, and what it shows of itself."""
 
-from __future__ import annotations
-
 import json
 import re
 

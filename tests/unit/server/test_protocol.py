@@ -1,7 +1,5 @@
 """Bytes of clients become commands, however the network cuts them, and errors have the words of Redis."""
 
-from __future__ import annotations
-
 import tracemalloc
 
 import pytest

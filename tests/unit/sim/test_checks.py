@@ -1,7 +1,5 @@
 """Every invariant can fail: a forged state makes it, and the report says where."""
 
-from __future__ import annotations
-
 import re
 from contextlib import nullcontext
 from dataclasses import replace

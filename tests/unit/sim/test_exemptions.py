@@ -1,7 +1,5 @@
 """A check passes a plan with the circumstance of an exemption, and still finds a bug that is planted in that plan."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from math import inf
 

@@ -1,7 +1,5 @@
 """Each check of followers finds the planted bug of its rule. `search/test_sweep` runs the scenarios without a bug."""
 
-from __future__ import annotations
-
 import pytest
 
 from sim.bugs import BUGS, planted

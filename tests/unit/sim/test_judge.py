@@ -1,7 +1,5 @@
 """The judge finds each broken guarantee in a short history, and an exception exempts only the calls that it touches."""
 
-from __future__ import annotations
-
 from math import inf
 
 import pytest

@@ -3,8 +3,6 @@
 FULL_SIZES=1 takes the sizes of the acceptance list: 50 nodes, a split of ten minutes, 200 that join at once.
 """
 
-from __future__ import annotations
-
 import os
 
 import pytest

@@ -1,7 +1,5 @@
 """Each planted bug is run by some test. Those that no other test names are run here."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

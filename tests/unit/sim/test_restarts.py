@@ -1,7 +1,5 @@
 """A cluster that never stops restarting still collects its dead, and keeps every promise meanwhile."""
 
-from __future__ import annotations
-
 import pytest
 
 from sim.checks.base import Check

@@ -1,7 +1,5 @@
 """`sim run` and `sim list` answer the questions of a new user."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

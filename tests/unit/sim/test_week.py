@@ -1,7 +1,5 @@
 """The long life, with short days. `python -m sim week` is the real one."""
 
-from __future__ import annotations
-
 import pytest
 
 from crdtcache.tuning import Tuning

@@ -1,7 +1,5 @@
 """The plan alone says when a time may be wrong, so a fault of the clock correction cannot exempt itself."""
 
-from __future__ import annotations
-
 from math import inf
 
 import pytest

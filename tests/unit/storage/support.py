@@ -1,7 +1,5 @@
 """A replica with its lock and its clock, and the thread that saves it: all that a disk needs of a node."""
 
-from __future__ import annotations
-
 import random
 import threading
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A full cache that evicts and forgets in batches ends as one that does so key by key, on either table."""
 
-from __future__ import annotations
-
 from contextlib import closing, nullcontext
 from functools import partial
 from random import Random

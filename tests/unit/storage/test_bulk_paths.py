@@ -1,7 +1,5 @@
 """The short paths of bulk writes give the peer and the disk the same bytes as the general ones."""
 
-from __future__ import annotations
-
 from random import Random
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """Deleted values leave the files, also across restarts."""
 
-from __future__ import annotations
-
 import time
 from types import SimpleNamespace
 

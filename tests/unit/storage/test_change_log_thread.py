@@ -1,7 +1,5 @@
 """Whatever happens to the file, a process starts, serves, and says what is wrong."""
 
-from __future__ import annotations
-
 import os
 import random
 import shutil

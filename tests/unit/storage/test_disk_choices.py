@@ -1,7 +1,5 @@
 """What the disk keeps when descriptors, room or sectors fail it."""
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

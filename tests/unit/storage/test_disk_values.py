@@ -1,7 +1,5 @@
 """Evicted values stay on disk. Lookups find them there, and never a value that was deleted or written again."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

@@ -1,7 +1,5 @@
 """A removed lock, a slow disk, a fork at a bad moment, or no thread: no entry is lost, and no deleted one returns."""
 
-from __future__ import annotations
-
 import shutil
 import signal
 import sqlite3

@@ -1,7 +1,5 @@
 """A replica that has run without its folder leaves nothing there that could undo its writes."""
 
-from __future__ import annotations
-
 import os
 from contextlib import contextmanager
 

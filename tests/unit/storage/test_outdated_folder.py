@@ -1,7 +1,5 @@
 """A folder that has missed a write gives no entry to the next process, and any other folder stays whole."""
 
-from __future__ import annotations
-
 import errno
 import shutil
 import threading

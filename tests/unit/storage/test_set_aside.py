@@ -1,7 +1,5 @@
 """A folder that may lack a removal is set aside whole, and revives nothing."""
 
-from __future__ import annotations
-
 import os
 import shutil
 

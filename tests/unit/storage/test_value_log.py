@@ -1,7 +1,5 @@
 """The value log writes a value once, keeps what is used, and says what it loses."""
 
-from __future__ import annotations
-
 import os
 import re
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Members become hosts, under the names that the URL has, and the processes of a host are added up."""
 
-from __future__ import annotations
-
 import pytest
 
 from crdtcache.cli.output import overview_lines

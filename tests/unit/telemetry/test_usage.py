@@ -1,7 +1,5 @@
 """The figures by function and prefix: their groups, their accuracy, their findings and their labels."""
 
-from __future__ import annotations
-
 import itertools
 import random
 import string

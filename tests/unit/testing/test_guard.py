@@ -1,7 +1,5 @@
 """The guard in `tests/unit/conftest.py`."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import time

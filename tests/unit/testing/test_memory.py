@@ -1,7 +1,5 @@
 """`tests.memory`: many tests rely on its network and on its clock."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

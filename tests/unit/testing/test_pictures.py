@@ -1,7 +1,5 @@
 """The picture of a simulation stays readable, whatever the service does and returns."""
 
-from __future__ import annotations
-
 import xml.etree.ElementTree as ET
 from itertools import combinations
 

@@ -1,7 +1,5 @@
 """`fewer` keeps just the items that a failure needs, in their order."""
 
-from __future__ import annotations
-
 import pytest
 
 from crdtcache.testing.engine.shrinking import fewer

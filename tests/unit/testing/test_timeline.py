@@ -1,7 +1,5 @@
 """Time, random numbers and clocks: one order, one hash, and numbers that depend on nothing but what they are for."""
 
-from __future__ import annotations
-
 import random
 
 from crdtcache.testing.engine.clocks import EPOCH_MS, MachineClock

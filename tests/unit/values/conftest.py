@@ -1,7 +1,5 @@
 """Each test of this folder leaves no class registered."""
 
-from __future__ import annotations
-
 import pytest
 
 from crdtcache.values import format as values

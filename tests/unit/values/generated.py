@@ -1,7 +1,5 @@
 """Modules with random classes, as source code, and the changes that a later release makes to them."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass, replace
 

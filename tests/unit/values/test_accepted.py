@@ -1,7 +1,5 @@
 """What can be a key or a value; what cannot is refused and changes nothing."""
 
-from __future__ import annotations
-
 import pytest
 
 from crdtcache.errors import EncodeError, KeyTypeError, ValueTooLarge

@@ -1,7 +1,5 @@
 """Arrays of numpy come back with their dtype, shape and bytes."""
 
-from __future__ import annotations
-
 import msgpack
 import numpy as np
 import pytest

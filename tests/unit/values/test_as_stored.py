@@ -1,7 +1,5 @@
 """A value comes back as it was stored, and a function's result never gets a field that it did not have."""
 
-from __future__ import annotations
-
 import dataclasses
 import enum
 import sys

@@ -1,11 +1,9 @@
 """Two classes never share a stored name, and two unequal arguments never share a key."""
 
-from __future__ import annotations
-
 import dataclasses
 import enum
 from collections import OrderedDict, namedtuple
-from typing import Annotated, Generic, Literal, TypeVar
+from typing import Annotated, Literal, TypeVar
 
 import msgpack
 import pydantic
@@ -23,7 +21,7 @@ Public = pydantic.create_model("User", __module__="public", name=(str, ...))
 Internal = pydantic.create_model("User", __module__="internal", __base__=Public, token=(str, ...))
 
 
-class Page(pydantic.BaseModel, Generic[T]):
+class Page[T](pydantic.BaseModel):
     item: T
 
 

@@ -1,7 +1,5 @@
 """A codec of one's own: what it writes and reads, and what nodes with another one, or none, make of it."""
 
-from __future__ import annotations
-
 import json
 import zlib
 

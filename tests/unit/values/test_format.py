@@ -1,7 +1,5 @@
 """Values: whatever the API names comes back equal and of the same types; whatever bytes arrive, one error at most."""
 
-from __future__ import annotations
-
 import dataclasses
 import enum
 import random

@@ -1,7 +1,5 @@
 """Frames of pandas and polars keep their dtypes, index, time zones and missing values. Needs the extra `test-data`."""
 
-from __future__ import annotations
-
 import datetime as dt
 import sys
 from decimal import Decimal

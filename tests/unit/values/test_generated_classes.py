@@ -3,15 +3,13 @@
 `CLASS_SEEDS=1000` searches longer.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import os
 import pickle
 import random
 import sys
 from types import ModuleType
-from typing import Generic, TypeVar
+from typing import TypeVar
 
 import attrs
 import pydantic
@@ -31,7 +29,7 @@ pytestmark = [
 ]
 
 
-class Page(pydantic.BaseModel, Generic[T]):
+class Page[T](pydantic.BaseModel):
     items: list[T]
 
 

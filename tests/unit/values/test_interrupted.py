@@ -1,7 +1,5 @@
 """A signal handler may raise in the middle of a call, as for the soft time limit of Celery: its exception comes out."""
 
-from __future__ import annotations
-
 import msgpack
 import pytest
 

@@ -1,7 +1,5 @@
 """Values and keys that are far too large or too deep are refused quickly, and what is stored can be read."""
 
-from __future__ import annotations
-
 import gc
 import inspect
 import itertools

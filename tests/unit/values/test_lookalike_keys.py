@@ -1,7 +1,5 @@
 """Objects that are like a key: some stand for it; others may find its value, and never come into the map."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from enum import Enum, IntEnum, StrEnum
 from typing import NamedTuple

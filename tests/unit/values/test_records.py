@@ -1,12 +1,10 @@
 """Registered classes: each object comes back with the state that it had, in this release and in the next."""
 
-from __future__ import annotations
-
 import dataclasses
 import enum
 import functools
 import sys
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 import attrs
 import pytest
@@ -226,7 +224,7 @@ T = TypeVar("T")
 
 
 @dataclasses.dataclass
-class Box(Generic[T]):
+class Box[T]:
     content: T
 
 

@@ -1,7 +1,5 @@
 """A fast path whose assumptions fail is logged once, and slower code returns the right value."""
 
-from __future__ import annotations
-
 import dataclasses
 import uuid
 from datetime import UTC, datetime

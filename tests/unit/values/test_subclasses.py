@@ -1,7 +1,5 @@
 """Subclasses of built-in types: each comes back as an equal value, or is refused when it is set."""
 
-from __future__ import annotations
-
 import datetime as dt
 import enum
 import uuid

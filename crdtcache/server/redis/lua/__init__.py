@@ -10,8 +10,6 @@ Decision: a process, because no hook of Lua 5.1 can stop one call of C. A patter
 trip through a socket for each command of a script.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 # The limits of scripts, which the node and the child process both know.

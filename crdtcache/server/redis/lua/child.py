@@ -10,8 +10,6 @@ Replies are RESP, and `version` is the version of that protocol. Each message to
 `[seconds, message]`, with the CPU time of this process since the last one.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

@@ -5,8 +5,6 @@ gives no answer. Time taken by the application's other threads does not count, o
 script abort halfway.
 """
 
-from __future__ import annotations
-
 import importlib.util
 import logging
 import os

@@ -1,7 +1,5 @@
 """A process that continues from a disk: it exchanges only what has changed, and deleted values stay deleted."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

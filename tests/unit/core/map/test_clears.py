@@ -1,7 +1,5 @@
 """A namespace is cleared by one delete of its name, which wins over all older keys below it."""
 
-from __future__ import annotations
-
 import pytest
 
 from crdtcache.core.map.clears import Clears

@@ -1,7 +1,5 @@
 """The value of a counter is one function of its parts, in whatever order they arrive."""
 
-from __future__ import annotations
-
 from itertools import permutations
 
 import pytest

@@ -1,7 +1,5 @@
 """Counters: increments of all nodes add up, and a removal ends what was begun before it."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 

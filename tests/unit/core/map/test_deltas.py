@@ -1,7 +1,5 @@
 """C2 and deltas: what a frontier passes has come, whatever cut the delta and however often a key was written."""
 
-from __future__ import annotations
-
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import DEAD, GHOST, LIVE, STATE, Key, live_entry
 from crdtcache.core.map.deltas import apply_delta, make_delta

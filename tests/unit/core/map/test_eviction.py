@@ -1,7 +1,5 @@
 """Evicted values that a disk keeps come back only while nothing has changed."""
 
-from __future__ import annotations
-
 import pytest
 
 from crdtcache.core.entry import GHOST, LIVE, STATE, VALUE

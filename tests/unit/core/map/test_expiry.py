@@ -1,7 +1,5 @@
 """The wheel of expiries against a plain dict: every key comes due exactly when its last expiry says so."""
 
-from __future__ import annotations
-
 import inspect
 import pickle
 import random

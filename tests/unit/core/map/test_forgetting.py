@@ -1,7 +1,5 @@
 """Single steps by which a map forgets entries, and the horizon that remembers their times."""
 
-from __future__ import annotations
-
 import pytest
 
 from crdtcache.core.entry import GHOST

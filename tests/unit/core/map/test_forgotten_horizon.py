@@ -1,7 +1,5 @@
 """F5: the horizon refuses older writes of the keys that were forgotten, and of no others."""
 
-from __future__ import annotations
-
 import pytest
 
 from crdtcache.core.clock import COUNTER_BITS

@@ -1,7 +1,5 @@
 """A value that a function loaded never outlives or replaces a change that was made after the load began."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """An exception may end a change at any line: nothing is visible that is not there; the next call rebuilds the rest."""
 
-from __future__ import annotations
-
 import gc
 import random
 import sys

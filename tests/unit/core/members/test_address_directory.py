@@ -1,7 +1,5 @@
 """What handshakes, probes and claims change about members and their addresses."""
 
-from __future__ import annotations
-
 import pytest
 
 from crdtcache.core.members.member_list import Claim, MemberState

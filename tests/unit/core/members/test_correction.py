@@ -1,7 +1,5 @@
 """A clock that is wrong is corrected by its peers': lines, the median, jumps, and a future that is taken back."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

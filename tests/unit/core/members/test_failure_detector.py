@@ -1,7 +1,5 @@
 """Who is alive: silence is asked about, suspected, judged; the accused refutes; a stall of one's own accuses nobody."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Links and members: whom to call and when, which of two links stays, who counts as in use."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """A replica that stalled is behind until it has what its peers wrote meanwhile (P1, P2)."""
 
-from __future__ import annotations
-
 import pytest
 
 from crdtcache.core.events import Dial

@@ -1,7 +1,5 @@
 """R1 to R4 on replicas that are driven by hand."""
 
-from __future__ import annotations
-
 from itertools import combinations
 
 import pytest

@@ -1,7 +1,5 @@
 """Whom to call when: a link that never lasts is called less and less, and who has gone for good costs nothing."""
 
-from __future__ import annotations
-
 import random
 from itertools import pairwise
 

@@ -1,7 +1,5 @@
 """Before a replica leaves, another one holds everything."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

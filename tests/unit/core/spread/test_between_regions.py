@@ -1,7 +1,5 @@
 """Single steps of X2 to X5. Nodes a and near are in one region, b and c in another."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

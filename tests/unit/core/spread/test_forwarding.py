@@ -1,7 +1,5 @@
 """Writes are handed on: one copy each, one across for each region; and somebody acts where the first does not."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

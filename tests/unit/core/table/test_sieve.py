@@ -1,7 +1,5 @@
 """`policy="sieve"`: the order of eviction is that of the published algorithm."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Parts of large values are requested so slowly that small writes do not wait behind them."""
 
-from __future__ import annotations
-
 from collections import deque
 
 import pytest

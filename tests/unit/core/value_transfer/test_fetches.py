@@ -1,7 +1,5 @@
 """The order and the bookkeeping of transfers."""
 
-from __future__ import annotations
-
 import pytest
 
 from crdtcache import Tuning

@@ -1,7 +1,5 @@
 """E9: a value that came without its write is fetched while there is room."""
 
-from __future__ import annotations
-
 from crdtcache.core.entry import GHOST, STATE
 from crdtcache.core.map.log_stretch import without_value
 from sim.engine.manual import World

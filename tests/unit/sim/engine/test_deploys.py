@@ -1,7 +1,5 @@
 """Rolling deploys in the simulator: the rule of readiness holds, and its planted bugs are found."""
 
-from __future__ import annotations
-
 import pytest
 
 from sim import bugs

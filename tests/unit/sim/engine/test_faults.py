@@ -1,7 +1,5 @@
 """Each fault does what it says: watched from outside, on two or three nodes."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

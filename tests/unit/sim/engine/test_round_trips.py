@@ -1,7 +1,5 @@
 """Tables of round trips in the forms in which people have them."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """A user's TOML file becomes a plan, and a mistake in it is answered with line, field and what is allowed."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

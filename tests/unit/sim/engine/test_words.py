@@ -1,7 +1,5 @@
 """Transcripts have words for each message."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 
 import pytest

@@ -1,7 +1,5 @@
 """What a recording says of a run: who was behind, which frames arrived, which writes lost. It changes nothing."""
 
-from __future__ import annotations
-
 import pytest
 
 from crdtcache.core.wire.messages import Delta

@@ -1,7 +1,5 @@
 """The picture of a service's requests and queries."""
 
-from __future__ import annotations
-
 import re
 
 from sim.reports.service import Request, Run, draw

@@ -1,7 +1,5 @@
 """Pictures that look right wherever they are shown."""
 
-from __future__ import annotations
-
 import re
 import xml.etree.ElementTree as ET
 

@@ -1,7 +1,5 @@
 """The verdict on the faults of a run, in words."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The reason why a key was missing: who wrote it, where it was, and what stood in between."""
 
-from __future__ import annotations
-
 from sim.__main__ import main
 from sim.engine import faults
 from sim.engine.plan import Op

@@ -1,7 +1,5 @@
 """The table of what happened: seeing changes nothing, and mild runs do not count."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """The exhaustive search reaches the end of a small prefix, finds a planted bug, and prints what can be run again."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

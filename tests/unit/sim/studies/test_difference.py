@@ -1,7 +1,5 @@
 """The search for keys that differ, and its bytes."""
 
-from __future__ import annotations
-
 from sim.studies.difference import Replicas, path
 
 

@@ -1,7 +1,5 @@
 """Nodes that have no room for all values."""
 
-from __future__ import annotations
-
 from sim.studies.eviction import crowd, draw, hits
 
 

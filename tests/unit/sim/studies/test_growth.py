@@ -1,7 +1,5 @@
 """The recorded figures of clusters of 10 to 250 nodes."""
 
-from __future__ import annotations
-
 from sim.studies import growth
 
 

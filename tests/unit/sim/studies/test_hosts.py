@@ -1,7 +1,5 @@
 """Followers converge with their hosts, and add nothing to the traffic between idle hosts."""
 
-from __future__ import annotations
-
 from sim.studies.hosts import measure
 
 

@@ -1,7 +1,5 @@
 """The rules of other stores fail under the plans for which crdtcache has a rule of its own."""
 
-from __future__ import annotations
-
 import pytest
 
 from sim.engine.plan import PlanError

@@ -1,7 +1,5 @@
 """One write on its way to all nodes: in crdtcache, and by other protocols on the same links."""
 
-from __future__ import annotations
-
 import pytest
 
 from sim.reports.record import record

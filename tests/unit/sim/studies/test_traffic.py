@@ -1,7 +1,5 @@
 """One copy of a write for each member and one across for each region, and soon; also past gateways that lie dead."""
 
-from __future__ import annotations
-
 import pytest
 
 from crdtcache.core import timers

@@ -17,7 +17,7 @@ class Price(SQLModel):
 
 class Shelf(SQLModel, table=True):
     id: int = Field(primary_key=True)
-    items: list["Item"] = Relationship(back_populates="shelf")
+    items: list[Item] = Relationship(back_populates="shelf")
 
 
 class Item(Price, table=True):
