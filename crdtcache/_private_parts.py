@@ -8,6 +8,7 @@ So code asks here first. If the part is missing, that code takes its safe way: a
 import functools
 import logging
 from dataclasses import dataclass
+lazy from importlib import metadata  # its import takes longer than that of most modules
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,8 +44,6 @@ def _warn_once(part: PrivatePart) -> None:
 
 
 def _version_of(library: str) -> str:
-    from importlib import metadata  # its import takes longer than that of most modules
-
     try:
         return metadata.version(library)
     except metadata.PackageNotFoundError:

@@ -8,7 +8,7 @@ import socket
 import time
 from collections.abc import Iterator
 from functools import cached_property
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from crdtcache.admin.seeds import addresses_of, given_seeds
 from crdtcache.cache.state.node_state import NodeState
@@ -21,9 +21,8 @@ from crdtcache.runtime.lifecycle import Lifecycle
 from crdtcache.runtime.roles import Roles
 from crdtcache.telemetry.conditions import Condition
 from crdtcache.timeouts import TIMEOUTS
-
-if TYPE_CHECKING:
-    from crdtcache.storage.saving.thread import Standby
+lazy from crdtcache.storage.saving.missed_writes import peer_that_holds
+lazy from crdtcache.storage.saving.thread import Standby
 
 _HANDOVER_FACTOR: Final = 4  # a replica that hands over to its successor may stay for so many `overlap_s`
 
@@ -155,8 +154,6 @@ class SetupConditions:
 
     def _is_locked_out(self, replica: Replica, standby: Standby) -> bool:
         """False for workers that share a folder on purpose, and for the overlap of a deploy."""
-        from crdtcache.storage.saving.missed_writes import peer_that_holds
-
         holder = standby.holder
         if holder.cluster not in ("", replica.profile.cluster):
             return True

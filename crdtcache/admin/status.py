@@ -6,17 +6,14 @@ break it.
 
 from collections.abc import Iterable, Mapping
 from html import escape
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from crdtcache.admin.inspect_key import time_text
 from crdtcache.core.clock import stamp_ms
 from crdtcache.core.entry import Key, Version
 from crdtcache.core.report import Peer
 from crdtcache.telemetry.conditions import Condition
-
-if TYPE_CHECKING:
-    from crdtcache.network.link import Traffic
-
+lazy from crdtcache.network.link import Traffic
 
 _LATE_MS = 10_000  # a replication lag above this is reported as a condition
 

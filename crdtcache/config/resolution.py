@@ -13,7 +13,7 @@ import os
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 from urllib.parse import quote
 
 from crdtcache.config.addresses import own_port
@@ -38,8 +38,6 @@ from crdtcache.context_variables import assigned
 from crdtcache.errors import ConfigError
 from crdtcache.process.app_servers import is_restarted_at_each_edit
 from crdtcache.process.socket_folder import check_for_hosts
-
-N = TypeVar("N")
 
 _URL_IN_CODE: Final = "the URL in the code"
 _THE_PROJECT: Final = "the project's folder"
@@ -100,7 +98,7 @@ class Resolution:
             return local.adjusted("the reloader", {"one_copy_per_host": "process"})
         return local
 
-    def build(self, node_class: Callable[..., N]) -> N:
+    def build[N](self, node_class: Callable[..., N]) -> N:
         """Make the node. Raises `ConfigError`, which names the variable of a wrong value."""
         try:
             with assigned(of_new_node, self.setup):

@@ -10,12 +10,9 @@ import traceback
 from collections.abc import Callable
 from contextlib import suppress
 from functools import wraps
-from typing import Any, Final, Protocol, TypeVar, cast, runtime_checkable
+from typing import Any, Final, Protocol, cast, runtime_checkable
 
 from crdtcache.errors import ConfigError
-
-F = TypeVar("F", bound=Callable[..., Any])
-T = TypeVar("T")
 
 _AS_LONG_AS_A_SECRET: Final = re.compile(r"(?<![\w-])[\w-]{43}(?![\w-])", re.ASCII)
 _LEAST_OF_EACH_CASE: Final = 4  # a new secret has about 17 capitals, and as many small letters

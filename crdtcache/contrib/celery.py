@@ -12,7 +12,7 @@ import _thread
 import signal
 import threading
 from contextlib import suppress
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 try:
     from celery.concurrency.prefork import TaskPool as Prefork
@@ -35,7 +35,6 @@ from crdtcache.timeouts import READY_S
 
 __all__ = ["use"]
 
-N = TypeVar("N", bound=Node[Any, Any])
 
 _REPEAT_S: Final = 0.5  # time enough for a task to begin
 

@@ -1,10 +1,5 @@
 """Keeps a dict from growing without limit."""
 
-from typing import TypeVar
-
-K = TypeVar("K")
-V = TypeVar("V")
-
 
 def remember[K, V](table: dict[K, V], key: K, value: V, most: int) -> None:
     """Store `value`. If `table` then has more than `most` keys, drop the one that was added first."""

@@ -71,10 +71,8 @@ def say(fields: dict[str, Any]) -> None:
 
 def run_child(main: Callable[[], Awaitable[None]]) -> int:
     """Run a child's `main` on trio until it returns or the conductor is gone; the exit status."""
-    try:
+    with suppress(BrokenPipeError):  # the conductor has ended
         trio.run(main)
-    except* BrokenPipeError:
-        pass  # the conductor has ended
     return 0
 
 

@@ -11,7 +11,7 @@ import os
 import sys
 from functools import cache
 from importlib import import_module
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from crdtcache.native.sources import fingerprint
 
@@ -34,7 +34,6 @@ SWITCH = "CRDTCACHE_PURE_PYTHON"
 NOT_BUILT = "the extension was not built for this Python"
 
 _NAME = "crdtcache.native._compiled"
-_Items = TypeVar("_Items", bound=list[Any] | dict[Any, Any])
 
 
 def _load() -> tuple[Any, str]:
@@ -73,7 +72,7 @@ def warn_of_fallback() -> None:
         logging.getLogger("crdtcache").warning(text, why_not, SWITCH)
 
 
-def untracked[Items: list[Any] | dict[Any, Any]](items: _Items) -> _Items:
+def untracked[Items: list[Any] | dict[Any, Any]](items: Items) -> Items:
     """Hide a large list or dict from Python's garbage collector, which would stop all threads to visit each item.
 
     The items must be unable to form a cycle, as keys and entries are. A dict may be tracked again when it gets an item.

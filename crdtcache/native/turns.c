@@ -102,31 +102,6 @@ PyObject *usual_interval(PyObject *module, PyObject *unused)
     return us < 0 ? NULL : seconds_of(usual_of(us));
 }
 
-/* -- context variables; see `crdtcache.context_variables` ------------------------------------------------------------- */
-
-/* set_variable(variable, value): as `ContextVar.set`, without a garbage collection meanwhile. */
-PyObject *set_variable(PyObject *module, PyObject *const *arguments, Py_ssize_t count)
-{
-    if (count != 2)
-        return PyErr_Format(PyExc_TypeError, "set_variable() takes a variable and a value");
-    int was_enabled = PyGC_Disable();
-    PyObject *token = PyContextVar_Set(arguments[0], arguments[1]);
-    if (was_enabled)
-        PyGC_Enable();
-    return token;
-}
-
-/* reset_variable(variable, token): the same for `ContextVar.reset`. */
-PyObject *reset_variable(PyObject *module, PyObject *const *arguments, Py_ssize_t count)
-{
-    if (count != 2)
-        return PyErr_Format(PyExc_TypeError, "reset_variable() takes a variable and a token");
-    int was_enabled = PyGC_Disable(), status = PyContextVar_Reset(arguments[0], arguments[1]);
-    if (was_enabled)
-        PyGC_Enable();
-    return status == 0 ? Py_NewRef(Py_None) : NULL;
-}
-
 /* -- locks ----------------------------------------------------------------------------------------------------------- */
 
 /* if_free(locks, function, *arguments): its result, with all locks of the tuple held. None if one is not free. */

@@ -25,6 +25,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final
+lazy from multiprocessing.util import Finalize, register_after_fork
 
 from crdtcache._private_parts import PrivatePart
 from crdtcache.process.app_servers import note_shutdown
@@ -119,8 +120,6 @@ def at_exit(call: Callable[[], object]) -> None:
     elif hasattr(process := multiprocessing.current_process(), "_inheriting") or process.name != "MainProcess":
         # This is a child of "spawn" or "forkserver" that is still importing the main module. `multiprocessing` drops
         # all finalizers after that import, so register ours from a hook that runs later.
-        from multiprocessing.util import register_after_fork
-
         register_after_fork(at_exit, lambda _: _finalize(call))
 
 
@@ -212,8 +211,6 @@ def _may_raise_sigterm(server: Any) -> bool:
 
 
 def _finalize(call: Callable[[], object]) -> None:
-    from multiprocessing.util import Finalize
-
     # A negative priority makes `multiprocessing` run the call after this process has joined its own children.
     _finalizers[call] = Finalize(None, call, exitpriority=-1)
 

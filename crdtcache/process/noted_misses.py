@@ -9,7 +9,6 @@ from collections.abc import Hashable
 from contextvars import ContextVar
 from typing import Any, Final
 
-from crdtcache.context_variables import assign
 from crdtcache.process.import_hooks import when_imported
 
 
@@ -29,7 +28,7 @@ class Misses(dict[object, dict[Hashable, Any]]):
         self.is_over = True
         self.clear()
         if in_context.get() is self:
-            assign(in_context, self.outer)
+            in_context.set(self.outer)
         self.outer = None
 
 
@@ -77,7 +76,7 @@ def _follow_celery() -> None:
 def _begin_task(task: Any = None, **_: object) -> None:
     if task is not None:
         task.request.crdtcache_misses = misses = Misses()
-        assign(in_context, misses)
+        in_context.set(misses)
 
 
 def _end_task(task: Any = None, **_: object) -> None:

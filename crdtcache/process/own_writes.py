@@ -6,8 +6,6 @@ It is apart from the `request_scope`, because it also covers a streamed body, wh
 from contextvars import ContextVar
 from typing import Final
 
-from crdtcache.context_variables import assign
-
 
 class OwnWrites:
     """The changes of one request. Inside its `with`, they are noted here, also by the tasks that the request starts.
@@ -36,12 +34,12 @@ class OwnWrites:
         outer = in_context.get()
         self._outer = outer if outer in running and outer is not self else None
         running.add(self)
-        assign(in_context, self)
+        in_context.set(self)
 
     def __exit__(self, *_: object) -> None:
         running.discard(self)
         if self._outer is not None and in_context.get() is self:
-            assign(in_context, self._outer)
+            in_context.set(self._outer)
         self._outer = None
 
     def note_change(self, node: int, number: int, *, is_count: bool = False) -> None:

@@ -6,7 +6,6 @@ instead: a process whose changes no replica and no disk has got exits with a sta
 """
 
 import logging
-from typing import TYPE_CHECKING
 
 from crdtcache.cache.state.node_state import NodeState
 from crdtcache.config.addresses import DEFAULT_PORT, parse_peers
@@ -15,9 +14,7 @@ from crdtcache.errors import StateError
 from crdtcache.network.other_clusters import production_beside
 from crdtcache.network.run_phase import NetworkState, Phase, Running
 from crdtcache.process.exit_hooks import at_exit, fail_at_exit, not_at_exit
-
-if TYPE_CHECKING:
-    from crdtcache.runtime.roles import Roles
+lazy from crdtcache.runtime.roles import Roles
 
 _log = logging.getLogger("crdtcache")
 

@@ -2,13 +2,13 @@
 
 import enum
 import functools
-import inspect
 import re
 import types
 import typing
 import zlib
 from collections.abc import Callable
 from typing import Any, Final
+lazy import annotationlib
 
 from crdtcache._private_parts import PrivatePart
 from crdtcache.errors import EncodeError
@@ -111,11 +111,8 @@ def shape(kind: Any) -> str:
     return f"{zlib.crc32(_text(sorted(parts), full_name).encode()):08x}"
 
 
-def _written_hints(kind: type) -> dict[str, object]:
-    import annotationlib
-
+def _written_hints(kind: type) -> dict[str, str]:
     return annotationlib.get_annotations(kind, format=annotationlib.Format.STRING)
-    return inspect.get_annotations(kind)
 
 
 def _hints_of(kind: type) -> dict[str, object]:

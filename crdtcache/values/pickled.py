@@ -23,6 +23,8 @@ from contextvars import ContextVar
 from functools import cache, lru_cache
 from typing import Any, Final
 
+lazy from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+
 from crdtcache.context_variables import assigned
 from crdtcache.core.entry import Key, Packed, Value, key_bytes
 from crdtcache.errors import EncodeError, ValueTooLarge
@@ -231,8 +233,6 @@ def _fingerprint(packed: Packed) -> bytes:
 
 @cache
 def _gmac() -> Callable[[bytes, bytes, bytes], bytes]:
-    from cryptography.hazmat.primitives.ciphers.aead import AESGCM
-
     return AESGCM(os.urandom(32)).encrypt
 
 

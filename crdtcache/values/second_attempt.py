@@ -1,9 +1,6 @@
 """Tells the failure of a call from the exception of a signal handler that has struck it, such as a job's time limit."""
 
 from collections.abc import Callable
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
 def fails_again(error: Exception, call: Callable[..., object], *arguments: object) -> bool:

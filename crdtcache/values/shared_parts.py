@@ -7,12 +7,10 @@ import gc
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Iterator
 from types import SimpleNamespace
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 from crdtcache.values.libraries import is_mapped
 from crdtcache.values.records import is_record
-
-T = TypeVar("T")
 
 _CONTAINERS: Final = (dict, list, tuple, set, frozenset, Counter, OrderedDict, defaultdict, deque, SimpleNamespace)
 

@@ -15,6 +15,7 @@ from collections import ChainMap
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from typing import Any, Final
+lazy import annotationlib
 
 from crdtcache.values.class_names import parametrized
 from crdtcache.values.pydantic_models import described_fields
@@ -27,8 +28,6 @@ def signature(function: Callable[..., object]) -> inspect.Signature:
 
     From Python 3.14 on, a plain `inspect.signature` evaluates them, and raises for a name that is not defined yet.
     """
-    import annotationlib
-
     return inspect.signature(function, annotation_format=annotationlib.Format.STRING)
     return inspect.signature(function)
 
@@ -39,8 +38,6 @@ def _annotations(owner: Any) -> list[object]:
     with suppress(Exception):
         return list(inspect.get_annotations(owner).values())
     found: list[object] = []
-    import annotationlib
-
     # Try both formats: only FORWARDREF finds local classes, and only STRING keeps the whole text of a hint that
     # cannot be evaluated.
     for form in (annotationlib.Format.FORWARDREF, annotationlib.Format.STRING):

@@ -15,15 +15,15 @@ import uuid
 from collections.abc import Callable
 from datetime import date, datetime, time, timedelta, timezone, tzinfo
 from decimal import Decimal
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+lazy import pathlib  # imported late, since most nodes store no paths
+lazy import zoneinfo  # imported late, since most nodes store no zones
+lazy from pathlib import PurePath
+lazy from zoneinfo import ZoneInfo
 
 from msgpack import ExtType
 
 from crdtcache.errors import EncodeError
-
-if TYPE_CHECKING:
-    from pathlib import PurePath
-    from zoneinfo import ZoneInfo
 
 
 class Real:
@@ -91,16 +91,12 @@ def _write_complex(number: complex) -> ExtType:
 
 def write_path(path: PurePath) -> ExtType:
     """A path of `pathlib`, even if its name is no UTF-8. The first byte tells its class."""
-    import pathlib
-
     kind = isinstance(path, pathlib.PureWindowsPath) + 2 * isinstance(path, pathlib.Path)
     return ExtType(_PATH, bytes((kind,)) + str(path).encode(errors="surrogateescape"))
 
 
 def _read_path(payload: bytes) -> PurePath:
     """Decode a path. A concrete path of another operating system becomes a `PureWindowsPath` or `PurePosixPath`."""
-    import pathlib  # imported late, since most nodes store no paths
-
     text = payload[1:].decode(errors="surrogateescape")
     pure = pathlib.PureWindowsPath if payload[0] & 1 else pathlib.PurePosixPath
     return pathlib.Path(text) if payload[0] & 2 and issubclass(type(pathlib.Path()), pure) else pure(text)
@@ -127,8 +123,6 @@ def _write_zone(at: datetime | time) -> bytes:
 @functools.lru_cache(maxsize=256)
 def _zone_of_file(path: str | None) -> ZoneInfo | None:
     """The `ZoneInfo` for the file that dateutil has read a zone from, if there is one."""
-    import zoneinfo
-
     try:
         return zoneinfo.ZoneInfo(path.rpartition("zoneinfo/")[2]) if path else None
     except zoneinfo.ZoneInfoNotFoundError, ValueError, OSError:
@@ -155,8 +149,6 @@ def zone_bytes(zone: tzinfo) -> bytes | None:
     """The stored bytes of a fixed or IANA time zone. None for any other, whose offset depends on the datetime."""
     if zone.__class__ is timezone:
         return _fixed_zone(zone.utcoffset(None), zone.tzname(None))
-    import zoneinfo  # imported late, since most nodes store no zones
-
     return b"z" + zone.key.encode() if isinstance(zone, zoneinfo.ZoneInfo) and zone.key else None
 
 
@@ -174,8 +166,6 @@ def _read_zone(written: bytes) -> tzinfo | None:
         return timezone(offset, name) if name else timezone(offset)
     if written[:1] != b"z":
         raise EncodeError(f"a time zone written as {written[:1]!r}: 'f' and 'z' are known")
-    import zoneinfo
-
     key = written[1:].decode()
     try:
         return zoneinfo.ZoneInfo(key)

@@ -10,12 +10,9 @@ from them is computed here again.
 from bisect import insort
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING
 
 from crdtcache.core.entry import AS_OF, DEAD, STATE
-
-if TYPE_CHECKING:
-    from crdtcache.core.entry import Entry, Order
+lazy from crdtcache.core.entry import Entry, Order
 
 __all__ = ["Oracle", "Write"]
 

@@ -5,16 +5,13 @@ pod share a host. The first one has port 2738, and the others call it.
 """
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING
 
 from crdtcache.core.replica import Replica
 from crdtcache.core.wire.messages import Hello
 from crdtcache.testing.engine.network import TcpConnection
 from crdtcache.testing.engine.timeline import MS, Rank
 from sim.engine.adapter import SimNode
-
-if TYPE_CHECKING:
-    from sim.engine.machines import Machine
+lazy from sim.engine.machines import Machine
 
 __all__ = ["FINDS", "VIRTUAL_IP", "Worker"]
 

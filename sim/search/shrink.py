@@ -14,7 +14,6 @@ due. If it fails there, it is run again as a replay will run it. Only that count
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from time import process_time
-from typing import TypeVar
 
 from crdtcache.testing.engine.shrinking import fewer
 from crdtcache.testing.engine.timeline import MS
@@ -25,7 +24,6 @@ from sim.engine.runs import Result, run
 
 __all__ = ["Shrunk", "shrink"]
 
-Item = TypeVar("Item", Fault, Op)
 
 _SLACK_MS = 2_000  # if items are left out, the violation may come this much later
 _NEAR_US = 20_000
@@ -123,7 +121,7 @@ class _Shrinker:
         if len(ops) < len(plan.ops):
             self.attempt(plan.but(ops=ops))
 
-    def fewer(self, items: Sequence[Item], rebuilt: Callable[[tuple[Item, ...]], Plan]) -> None:
+    def fewer[Item: (Fault, Op)](self, items: Sequence[Item], rebuilt: Callable[[tuple[Item, ...]], Plan]) -> None:
         """Leave out ever smaller pieces of a list."""
         fewer(items, lambda kept: not self.spent and self.attempt(rebuilt(kept)))
 

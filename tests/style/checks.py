@@ -6,7 +6,7 @@ They work on text, so that `test_checks.py` can give each of them a violation an
 import ast
 import functools
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from collections.abc import Set as AbstractSet
 
 
@@ -250,21 +250,4 @@ def loaded_too_much(loaded: Sequence[str], forbidden: Sequence[str]) -> list[str
         f"{name} was loaded: import it inside the function that needs it"
         for name in loaded
         if any(name == top or name.startswith(f"{top}.") for top in forbidden)
-    ]
-
-
-def lazy_names(source: str, rooms: Mapping[str, str]) -> list[str]:
-    """Where the imports under TYPE_CHECKING and the table of lazy names differ."""
-    typed = {
-        alias.asname or alias.name: node.module
-        for block in parsed(source).body
-        if isinstance(block, ast.If)
-        for node in block.body
-        if isinstance(node, ast.ImportFrom)
-        for alias in node.names
-    }
-    return [
-        f"{name}: resolved from {rooms.get(name)}, imported for type checkers from {typed.get(name)}: make them one"
-        for name in sorted({*typed, *rooms})
-        if typed.get(name) != rooms.get(name)
     ]

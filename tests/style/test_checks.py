@@ -111,15 +111,6 @@ def test_loaded_too_much():
     assert not checks.loaded_too_much(["sys", "triode"], ("trio",))
 
 
-def test_lazy_names_that_differ():
-    source = "if TYPE_CHECKING:\n    from crdtcache.node import Node\n    from crdtcache.tuning import Tuning\n"
-    rooms = {"Node": "crdtcache.node", "Tuning": "crdtcache.tuning"}
-    assert not checks.lazy_names(source, rooms)
-    assert checks.lazy_names(source, {**rooms, "MISSING": "crdtcache.node"})
-    assert checks.lazy_names(source, {"Node": "crdtcache.node"})
-    assert checks.lazy_names(source, {**rooms, "Tuning": "crdtcache.errors"})
-
-
 COMMAND = "python3 -m venv .venv && .venv/bin/pip install -q -e '.[dev]' && .venv/bin/python -m pytest"
 README = f"# Title\n\n## Tests\n\nSome words.\n\n```sh\n{COMMAND}\n```\n\n## Next\n"
 

@@ -114,17 +114,20 @@ def test_the_pure_folders_load_no_runtime():
 
 def test_importing_the_package_loads_nothing_else():
     before = loaded_by("")
-    assert set(loaded_by("import crdtcache")) - set(before) == {"crdtcache"}, "resolve names in crdtcache.__getattr__"
+    assert set(loaded_by("import crdtcache")) - set(before) == {"crdtcache"}, "import the public names lazily"
+
+
+def test_importing_node_loads_neither_trio_nor_a_framework():
+    """The fields of a `Protocol` or a `NamedTuple` resolve a lazy import, unless their hints are quoted."""
+    frameworks = ("django", "flask", "werkzeug", "starlette", "fastapi", "sqlalchemy", "celery", "pydantic", "redis")
+    forbidden = ("trio", "asyncio", "cryptography", "sqlite3", *frameworks)
+    assert checks.loaded_too_much(loaded_by("from crdtcache import Node"), forbidden) == []
 
 
 class TestPublicNames:
     def test_each_resolves_in_a_fresh_process(self):
         run_python("import crdtcache\nfor name in crdtcache.__all__: getattr(crdtcache, name)")
-        assert {*crdtcache._MODULES, "__version__"} == {*crdtcache.__all__} <= {*dir(crdtcache)}
-
-    def test_type_checkers_see_the_same_names(self):
-        source = (TOP / "crdtcache/__init__.py").read_text()
-        assert checks.lazy_names(source, crdtcache._MODULES) == []
+        assert {*crdtcache.__all__} <= {*dir(crdtcache)}
 
     def test_an_unknown_name(self):
         with pytest.raises(AttributeError, match="has no attribute 'nothing'"):

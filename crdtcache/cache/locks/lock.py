@@ -17,7 +17,6 @@ from crdtcache.cache.locks.lock_entry import Cache
 from crdtcache.cache.locks.named_lock import NamedLock
 from crdtcache.cache.waiting_writes import BlockingCalls
 from crdtcache.config.times_and_sizes import Seconds
-from crdtcache.context_variables import assign
 from crdtcache.errors import CrdtCacheError, LockError, LockNotOwnedError
 from crdtcache.process.event_loops import aside, refuse_loop
 from crdtcache.process.steps import StepsTo, await_, block
@@ -53,13 +52,13 @@ def _holdings_begun() -> Iterator[Holding]:
 def _note_begun(holding: Holding) -> None:
     chain = _begun.get()
     if chain is not None and chain.room:
-        assign(_begun, _HoldingChain(holding, chain, chain.room - 1))
+        _begun.set(_HoldingChain(holding, chain, chain.room - 1))
         return
     kept = [holding, *(each for each in _holdings_begun() if not each.has_ended)]
     chain = None
     for each in reversed(kept):
         chain = _HoldingChain(each, chain, len(kept) - 1)
-    assign(_begun, chain)
+    _begun.set(chain)
 
 
 class Lock:

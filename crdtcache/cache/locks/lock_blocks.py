@@ -13,11 +13,7 @@ from collections.abc import Callable
 from contextvars import ContextVar
 from functools import partial, update_wrapper
 from inspect import iscoroutinefunction
-from typing import Any, TypeVar, cast
-
-from crdtcache.context_variables import assign
-
-F = TypeVar("F", bound=Callable[..., Any])
+from typing import Any, cast
 
 
 class _ExitLookup:
@@ -58,7 +54,7 @@ class _Exit:
         unbound = partial(self._call, block, self._method)
         end = update_wrapper(unbound, self._method) if lock is None else partial(unbound, lock)
         block.end = weakref.ref(end)
-        assign(_entering, block)
+        _entering.set(block)
         return end
 
 
@@ -74,7 +70,7 @@ def take_block(otherwise: Callable[[], object]) -> Callable[[], object]:
     the caller's holding goes on.
     """
     block = _entering.get()
-    assign(_entering, None)
+    _entering.set(None)
     if block is None or block.end() is None:
         return otherwise
     return lambda: block.end() or (otherwise() if block.has_returned else None)

@@ -7,7 +7,6 @@ crawlers would displace those of idle users (`core.table.sessions`).
 from contextvars import ContextVar
 from typing import Final, NamedTuple
 
-from crdtcache.context_variables import assign
 from crdtcache.process import request_scope
 from crdtcache.process.request_scope import RequestScope
 
@@ -22,7 +21,7 @@ _latest: Final[ContextVar[_NewSession | None]] = ContextVar("new session", defau
 
 def note_new(key: str) -> None:
     """Remember that the caller has begun the session `key`."""
-    assign(_latest, _NewSession(key, request_scope.current()))
+    _latest.set(_NewSession(key, request_scope.current()))
 
 
 def is_new(key: str) -> bool:
@@ -35,5 +34,5 @@ def is_saved_by_its_first_request(key: str) -> bool:
     if not is_new(key):
         return False
     if request_scope.current() is None:
-        assign(_latest, None)
+        _latest.set(None)
     return True

@@ -1,15 +1,14 @@
 """Lets the requests that end in one iteration of an asyncio loop share one wait for the region, and so its frames."""
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
+lazy import asyncio
+lazy from asyncio import Future
 
 from crdtcache.cache.interfaces.cluster_view import Reach, Skips
 from crdtcache.cache.waiting_reads import WaitPolicy
 from crdtcache.contrib._shared.internals import Internals
 from crdtcache.process.event_loops import event_loop
 from crdtcache.timeouts import TIMEOUTS
-
-if TYPE_CHECKING:
-    from asyncio import Future
 
 # The requests that have joined a wait which has yet to begin, by its loop, node and arguments.
 _joined: Final[dict[tuple[object, object, float, Reach, Skips, WaitPolicy], list[Future[bool]]]] = {}
@@ -20,8 +19,6 @@ async def await_region(node: Internals, wait_s: float, to: Reach, skips: Skips, 
     if event_loop() != "asyncio":
         await node.waiting.await_region(wait_s, to, skips, wait_policy)
         return
-    import asyncio
-
     loop = asyncio.get_running_loop()
     group = loop, node.waiting, wait_s, to, skips, wait_policy
     node.hold_writes(TIMEOUTS.shared_frame_s)

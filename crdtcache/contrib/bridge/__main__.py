@@ -17,6 +17,7 @@ from crdtcache.contrib.bridge.both import DualWriter
 from crdtcache.contrib.bridge.evidence import COPIED, INCOMPLETE
 from crdtcache.contrib.bridge.own_keys import OwnKeys
 from crdtcache.telemetry.log import harmless
+lazy from crdtcache.contrib.bridge import django, flask
 
 # The width of the progress bar, in characters.
 _BAR: Final = 30
@@ -80,11 +81,7 @@ def _parser() -> argparse.ArgumentParser:
 
 def _bridges(options: argparse.Namespace) -> AbstractContextManager[dict[str, DualWriter]]:
     if options.flask:
-        from crdtcache.contrib.bridge import flask
-
         return flask.bridges(options.flask)
-    from crdtcache.contrib.bridge import django
-
     return django.bridges(options.django or os.environ["DJANGO_SETTINGS_MODULE"])
 
 

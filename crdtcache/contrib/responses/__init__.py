@@ -23,20 +23,23 @@ Here middleware, dependencies and hooks also run before a hit, and nothing that 
 
 import sys
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Unpack
+from typing import Any, Unpack
 
 try:
     import werkzeug  # noqa: F401
 except ImportError as error:
     raise ImportError(f"{__name__} needs Werkzeug ({error}): pip install 'crdtcache[responses]'") from error
 
+lazy from django.core.cache.backends.base import BaseCache
+lazy from flask_caching import Cache
+
 from crdtcache import Node
 from crdtcache.contrib.responses.options import Options, check_options
 from crdtcache.errors import ConfigError
-
-if TYPE_CHECKING:
-    from django.core.cache.backends.base import BaseCache
-    from flask_caching import Cache
+lazy from crdtcache.contrib._django.places import is_of_django
+lazy from crdtcache.contrib.responses.django_views import ViewDecorator
+lazy from crdtcache.contrib.responses.fastapi_routes import CachedRoute
+lazy from crdtcache.contrib.responses.flask_views import view_decorator
 
 __all__ = ["cached_response", "cached_view"]
 
@@ -59,8 +62,6 @@ def cached_response(
 
     Raises `ConfigError` for an invalid option.
     """
-    from crdtcache.contrib.responses.fastapi_routes import CachedRoute
-
     if not isinstance(cache, Node):
         kind = type(cache).__name__
         raise ConfigError(f"cached_response needs a Node, and got a {kind}: write @cached_response(node, ...)")
@@ -82,17 +83,11 @@ def cached_view(
     """
     check_options("cached_view", options)
     if _is_for_django(cache):
-        from crdtcache.contrib.responses.django_views import ViewDecorator
-
         return ViewDecorator(cache, options)
-    from crdtcache.contrib.responses.flask_views import view_decorator
-
     return view_decorator(cache, options)
 
 
 def _is_for_django(cache: object) -> bool:
     if "django.core.cache" not in sys.modules:
         return False
-    from crdtcache.contrib._django.places import is_of_django
-
     return is_of_django(cache) or (isinstance(cache, Node) and "flask" not in sys.modules)

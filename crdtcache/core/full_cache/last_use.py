@@ -15,7 +15,7 @@ from collections.abc import Iterable, Iterator, MutableSequence
 from heapq import merge
 from itertools import accumulate, compress, islice, repeat
 from operator import is_, itemgetter
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from crdtcache.core.clock import MS, NEVER, Reading
 from crdtcache.core.entry import GHOST, ORIGIN, Key
@@ -32,7 +32,6 @@ _LONGEST_BURST: Final = 50_000  # a sample looks at no more keys, so that it hol
 _AGING_NS: Final = 500 * MS  # the interval at which young values age with time
 _MOST_USE_TIMES: Final = 2_048
 _RESOLUTION: Final = 64  # use times are thinned out until their distance is this fraction of their age
-_T = TypeVar("_T")
 
 
 class LastUses(NamedTuple):
@@ -204,7 +203,7 @@ class LastUse:
             used = list(map(is_used, batch))
             yield LastUses(list(compress(batch, used)), list(compress(times, used)))
 
-    def batches(self, items: Iterator[_T]) -> Iterator[list[_T]]:
+    def batches[T](self, items: Iterator[T]) -> Iterator[list[T]]:
         """Split `items` into the batches of one step each."""
         while batch := list(islice(items, self.step)):
             yield batch

@@ -15,7 +15,7 @@ are on their way. Refused: a short life for each result that follows a change, w
 from bisect import bisect_right
 from collections import OrderedDict
 from collections.abc import Iterator, Mapping
-from typing import Final, TypeVar
+from typing import Final
 
 from crdtcache.core.clock import COUNTER_BITS, PIN, REPEATED, STEP
 from crdtcache.core.entry import (
@@ -38,7 +38,6 @@ from crdtcache.core.map.replication_log import Log
 
 _MOST_NOTED: Final = 4_096
 _MOST_SCANNED: Final = 256  # of each origin's writes after a clear
-_Name = TypeVar("_Name")
 
 
 class Crossings:
@@ -54,7 +53,7 @@ class Crossings:
         """Whether a `change` that arrives now loses to one as of `known`, and may yet have been made after it."""
         return change | (STEP - 1) < known < change + self._drift and change + self._drift > self.joined
 
-    def note(self, notes: OrderedDict[_Name, int], name: _Name, known: int) -> int:
+    def note[Name](self, notes: OrderedDict[Name, int], name: Name, known: int) -> int:
         """Record in `notes` that the loads which follow the change as of `known` are outdated. Returns the note."""
         notes.pop(name, None)
         notes[name] = least = (known | (STEP - 1)) + 1

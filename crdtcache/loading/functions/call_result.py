@@ -1,12 +1,10 @@
 """Tells the caller of a cached function whether its result was a hit, stale or just computed: `with_status`."""
 
-from typing import Any, Literal, NamedTuple, TypeVar
+from typing import Any, Literal, NamedTuple
 
 from crdtcache.cache.tags import VOID
 from crdtcache.core.clock import stamp_ms
 from crdtcache.loading.results import Load
-
-T = TypeVar("T")
 
 
 class CallResult[T](NamedTuple):

@@ -1,11 +1,9 @@
 """Keeps a function that is given as `key=` or `tags=` from using up an iterator, which the call itself still needs."""
 
 from collections.abc import Callable, Iterator, Mapping
-from typing import Any, NoReturn, TypeVar
+from typing import Any, NoReturn
 
 from crdtcache.errors import ArgumentTypeError
-
-T = TypeVar("T")
 
 
 class UsesUpIterator(ArgumentTypeError):

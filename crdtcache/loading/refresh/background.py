@@ -13,6 +13,9 @@ import threading
 from collections.abc import Callable, Coroutine, Hashable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from typing import Any, Final, NamedTuple, Protocol
+lazy import asyncio
+
+lazy import trio
 
 from crdtcache.loading.refresh import caller_state
 from crdtcache.loading.runs import NamedWait, NeedsCaller, Steps
@@ -192,8 +195,6 @@ def _in_task(
 
 
 def _in_asyncio(work: Callable[[], Coroutine[Any, Any, None]], end: Callable[..., None]) -> _RunningRefresh:
-    import asyncio
-
     loop = asyncio.get_running_loop()
     task = loop.create_task(work(), name="crdtcache renewal", context=caller_state.variables())
     task.add_done_callback(end)
@@ -201,8 +202,6 @@ def _in_asyncio(work: Callable[[], Coroutine[Any, Any, None]], end: Callable[...
 
 
 def _in_trio(work: Callable[[], Coroutine[Any, Any, None]], end: Callable[..., None]) -> _RunningRefresh:
-    import trio
-
     scope, token = trio.CancelScope(), trio.lowlevel.current_trio_token()
 
     async def cancellable() -> None:

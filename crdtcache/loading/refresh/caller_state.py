@@ -13,7 +13,6 @@ from contextlib import AbstractContextManager, ExitStack, contextmanager
 from types import ModuleType, SimpleNamespace
 from typing import Any, Final
 
-from crdtcache.context_variables import assign
 from crdtcache.loading.runs import inside
 from crdtcache.loading.transactions.tracking import entered
 
@@ -27,7 +26,7 @@ def variables() -> contextvars.Context:
     context = contextvars.Context()
     for variable, value in contextvars.copy_context().items():
         if variable not in dropped and variable.name not in _OF_THE_REQUEST and not _is_of_flask(variable, value):
-            context.run(assign, variable, value)
+            context.run(variable.set, value)
     return context
 
 
@@ -37,7 +36,7 @@ def _is_of_flask(variable: contextvars.ContextVar[Any], value: object) -> bool:
     if not (hasattr(flask, "has_app_context") and hasattr(flask, "has_request_context")):
         return False
     alone = contextvars.Context()
-    alone.run(assign, variable, value)
+    alone.run(variable.set, value)
     return bool(alone.run(flask.has_app_context) or alone.run(flask.has_request_context))
 
 

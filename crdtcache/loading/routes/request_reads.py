@@ -10,8 +10,6 @@ from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any, Final
 
-from crdtcache.context_variables import assign, restore
-
 ALL_HEADERS: Final = "*"
 """Stands for the name of a header if code has read them in another way than by name."""
 
@@ -86,11 +84,8 @@ def _counting(kind: Any) -> type:
             is_read_of_all = name == ALL_ATTRIBUTES and _searched.get() is not request
             if is_read and (is_read_of_all or not name.startswith("__")):
                 reads[name] += 1
-            token = assign(_searched, request)
-            try:
+            with _searched.set(request):
                 return getattr(kind, method)(request, name, *value)
-            finally:
-                restore(_searched, token)
 
         return access
 
@@ -105,11 +100,8 @@ def _counting_headers(kind: Any) -> type:
         def read(headers: object, key: Any, *args: Any, **kwargs: Any) -> Any:
             reads = vars(headers).get(_READS, Counter())
             reads[str(key).lower().replace("_", "-")] += 1
-            token = assign(_searched, headers)
-            try:
+            with _searched.set(headers):
                 return getattr(kind, method)(headers, key, *args, **kwargs)
-            finally:
-                restore(_searched, token)
 
         return read
 

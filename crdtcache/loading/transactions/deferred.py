@@ -15,13 +15,10 @@ import inspect
 from collections.abc import Awaitable, Callable, Iterator
 from contextvars import ContextVar
 from types import TracebackType
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
-from crdtcache.context_variables import assign, restore
 from crdtcache.errors import ConfigError, StateError
 from crdtcache.loading.transactions.tracking import Transaction, current, owner, unseen, worker_of
-
-F = TypeVar("F", bound=Callable[..., Any])
 
 #: Detects a change of context: resetting this variable fails in any context but the one that set it.
 _probe: Final[ContextVar[None]] = ContextVar("crdtcache_block")
@@ -40,7 +37,7 @@ class _BlockTransaction(Transaction):
         super().__init__(wrote=True)
         self.owner = owner()
         self.is_findable = worker_of() is not None
-        self.token = assign(_probe, None)
+        self.token = _probe.set(None)
 
     def is_broken(self, error: BaseException) -> bool:
         """Assume a broken transaction if `error` comes from a database driver or a cancellation.
@@ -52,7 +49,7 @@ class _BlockTransaction(Transaction):
     def has_moved(self) -> bool:
         """Whether the caller has another context than the one that began the block."""
         try:
-            restore(_probe, self.token)
+            _probe.reset(self.token)
         except ValueError:
             return True
         return False
@@ -110,7 +107,7 @@ class Deferred:
     async def __aexit__(self, kind: object, error: BaseException | None, stack: TracebackType | None) -> None:
         self.__exit__(kind, error, stack)
 
-    def __call__(self, function: F) -> F:
+    def __call__[F: Callable[..., Any]](self, function: F) -> F:
         """Put a block around each call of `function`. Raises `ConfigError` for a generator function."""
         if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
             name = function.__qualname__

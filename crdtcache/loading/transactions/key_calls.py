@@ -11,15 +11,13 @@ delete locks and codes, and a session that only reads would stop caching for the
 
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from functools import partial
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 from crdtcache.cache.fill_order import Fill
 from crdtcache.core.entry import EXPIRES, ORIGIN, STAMP, VALUE, Entry, Key, Version, is_pinned, is_session, is_tagged
 from crdtcache.loading.loader_api import LoaderApi
 from crdtcache.loading.transactions.tracking import Transaction, current, entered, has_changed, still_open
 from crdtcache.values.tag_envelope import unwrap
-
-T = TypeVar("T")
 
 #: A transaction that has not written remembers only this many deletes, because the session of a job may never end.
 _MOST_BEFORE_A_WRITE: Final = 10_000

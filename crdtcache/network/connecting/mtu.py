@@ -6,12 +6,11 @@ kernel's MTU probing helps before the link counts as silent.
 
 import socket
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
+
+lazy import trio
 
 from crdtcache.config.addresses import Address
-
-if TYPE_CHECKING:
-    import trio
 
 _SEGMENT_BYTES: Final = 1_220  # fits an MTU of 1,280 bytes, the least that IPv6 allows
 

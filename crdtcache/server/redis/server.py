@@ -5,7 +5,6 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable
-from typing import TypeVar
 
 import trio
 
@@ -23,8 +22,6 @@ from crdtcache.server.redis.tracking import Recipient, TrackedKeys
 _MOST_EVENTS = 10_000  # the most changes that may wait to be sent to clients
 _TURN_NS = 5_000_000  # the longest time that the network thread spends at once on notifying clients of changes
 _NAMES = {"set": b"set", "deleted": b"del", "expired": b"expired", "evicted": b"evicted"}
-
-_C = TypeVar("_C", bound=Recipient)
 
 
 class RedisServer[C: Recipient]:
@@ -50,7 +47,7 @@ class RedisServer[C: Recipient]:
         self.run_id = secrets.randbits(160)
         self.port = 0
         self.most_clients = 0
-        self.clients: dict[int, _C] = {}
+        self.clients: dict[int, C] = {}
         self.notified: dict[Recipient, None] = {}  # clients with messages that are not sent yet
         self.readers = TrackedKeys(self.clients)
         self.scripts = Scripts()
@@ -95,7 +92,7 @@ class RedisServer[C: Recipient]:
 
         return bool(self._change(change, False))
 
-    def connect(self, make: Callable[[int], _C]) -> _C:
+    def connect(self, make: Callable[[int], C]) -> C:
         """Create and register a client. `make` builds it from the next connection number."""
         self._last += 1
         self.connections += 1

@@ -41,7 +41,7 @@ from bisect import bisect_right
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from itertools import accumulate, compress, islice, repeat
 from operator import is_
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 import msgpack
 
@@ -52,9 +52,6 @@ from crdtcache.core.map.entry_columns import EntryColumns
 from crdtcache.core.map.forgotten_horizon import Piece
 from crdtcache.core.value_bytes import announced, wire_size
 from crdtcache.core.wire.regional import exported, key_region
-
-T = TypeVar("T")
-E = TypeVar("E", bound="Entry | None")
 
 FORMAT: Final = 1
 """The version of the disk format. It is the `user_version` of `cache.db`, and independent of the wire version."""

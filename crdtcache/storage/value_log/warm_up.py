@@ -12,7 +12,7 @@ from array import array
 from collections.abc import Callable, Generator, Iterator
 from contextlib import AbstractContextManager
 from itertools import islice
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 import msgpack
 
@@ -28,9 +28,8 @@ from crdtcache.core.wire.messages import Warm
 from crdtcache.core.wire.regional import is_foreign
 from crdtcache.process.clocks import TimeSource
 
-_T = TypeVar("_T")
 type _Entries = list[tuple[Key, Entry]]
-type _Steps[_T] = Generator[bool, None, _T]  # each step yields whether the next one can follow at once
+type _Steps[T] = Generator[bool, None, T]  # each step yields whether the next one can follow at once
 
 _STEP_KEYS: Final = 1_024  # the keys that are looked up each time the lock is held
 _VERSION_BYTES: Final = 24  # what a request takes beside each key

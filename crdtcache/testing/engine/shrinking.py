@@ -1,11 +1,8 @@
 """Finds the few steps of a failing run that suffice to make it fail."""
 
 from collections.abc import Callable, Iterable
-from typing import TypeVar
 
 __all__ = ["fewer"]
-
-Item = TypeVar("Item")
 
 
 def fewer[Item](items: Iterable[Item], still_fails: Callable[[tuple[Item, ...]], bool]) -> tuple[Item, ...]:

@@ -10,6 +10,16 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final, NoReturn
 
+lazy from django.conf import settings
+lazy from django.core.cache import CacheHandler
+lazy from django.core.handlers.exception import handle_uncaught_exception
+lazy from django.db import connections
+lazy from django.db.backends.base.base import BaseDatabaseWrapper
+lazy from django.dispatch import Signal
+lazy from django.http import HttpRequest
+lazy from django.urls import resolvers
+lazy from flask import Flask
+
 from crdtcache.testing.virtual.patches import Patches
 from crdtcache.testing.virtual.scheduler import current, outside, refuse
 
@@ -27,8 +37,6 @@ def adapters() -> list[type]:
 def install(patches: Patches, on_a_worker: OnAWorker) -> None:
     """Make the replacements. The thread of the test must call this. `on_a_worker` runs a function there."""
     if importlib.util.find_spec("django") is not None:
-        from django.core.handlers.exception import handle_uncaught_exception
-
         patches.function(handle_uncaught_exception, lambda _request, _resolver, info: _raise(info[1]))
         _separate_resolvers(patches)
         _separate_receivers(patches)
@@ -36,8 +44,6 @@ def install(patches: Patches, on_a_worker: OnAWorker) -> None:
         _lend_caches(patches, on_a_worker)
         _refuse_uncommitted_databases(patches)
     if importlib.util.find_spec("flask") is not None:
-        from flask import Flask
-
         patches.method(Flask, "handle_exception", lambda _real, _app, error: _raise(error))
 
 
@@ -47,8 +53,6 @@ def _raise(error: BaseException) -> NoReturn:
 
 def _separate_receivers(patches: Patches) -> None:
     """Each copy of a module connects its handlers to the same signals. Call one of them, and leave none behind."""
-    from django.dispatch import Signal
-
     disconnects: list[tuple[object, Callable[[], object]]] = []
 
     def connect(
@@ -96,8 +100,6 @@ def _place_of(function: Any) -> tuple[str, int]:
 
 def _skip_csrf_checks(patches: Patches) -> None:
     """Set the flag that Django's test client sets on each request."""
-    from django.http import HttpRequest
-
     patches.attribute(HttpRequest, "_dont_enforce_csrf_checks", value=True)
 
 
@@ -120,8 +122,6 @@ class _LentCache:
 
 
 def _lend_caches(patches: Patches, on_a_worker: OnAWorker) -> None:
-    from django.core.cache import CacheHandler
-
     def find(real: Callable[[Any, str], Any], caches: Any, alias: str) -> Any:
         if current().process.kind == "test":
             return _LentCache(partial(real, caches, alias), on_a_worker)
@@ -132,8 +132,6 @@ def _lend_caches(patches: Patches, on_a_worker: OnAWorker) -> None:
 
 def _separate_resolvers(patches: Patches) -> None:
     """Let each process resolve URLs by itself, so that it finds its own copies of the views."""
-    from django.conf import settings
-    from django.urls import resolvers
 
     def no_resolvers() -> dict[str, Any]:
         return {}
@@ -150,13 +148,8 @@ def _separate_resolvers(patches: Patches) -> None:
 
 def _refuse_uncommitted_databases(patches: Patches) -> None:
     """Each request has a connection of its own, which can neither see nor join a transaction of the test."""
-    from django.conf import settings
-
     if not settings.configured:
         return
-    from django.db import connections
-    from django.db.backends.base.base import BaseDatabaseWrapper
-
     uncommitted = {each.alias for each in connections.all(initialized_only=True) if each.in_atomic_block}
 
     def connect(real: Callable[[Any], None], connection: Any) -> None:

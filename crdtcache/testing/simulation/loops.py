@@ -41,7 +41,7 @@ def _run_asyncio(loop: asyncio.AbstractEventLoop) -> None:
             loop.run_forever()  # until it would wait
         for task in asyncio.all_tasks(loop):
             with suppress(BaseException):
-                task.get_coro().close()
+                task.get_coro().close()  # type: ignore[union-attr]
         loop.close()
 
 

@@ -15,7 +15,7 @@ from contextvars import ContextVar
 import pytest
 
 from crdtcache import Node
-from crdtcache.context_variables import assign, assigned
+from crdtcache.context_variables import assigned
 from crdtcache.contrib._shared.first_use import FirstUse
 from crdtcache.contrib.lock import Lock
 from crdtcache.loading.runs import running
@@ -128,7 +128,6 @@ def test_the_thread_is_not_left_inside_an_interrupted_load(name):
         call()
 
 
-@pytest.mark.skipif(inspect.isfunction(assign), reason="a handler can interrupt the Python version of `restore`")
 def test_a_context_variable_gets_its_former_value_back():
     variable = ContextVar("mode", default="usual")
 

@@ -251,9 +251,9 @@ def test_sentinel_is_refused_with_its_name(stack, tmp_path):
         with pytest.raises(ConfigError, match="Sentinel"):
             Node(overflow=f"{scheme}://10.0.0.1:26379,10.0.0.2:26379/main")
     (tmp_path / "sentinel.conf").touch()
-    sentinel = RedisServer()
-    sentinel._command[1:] = [str(tmp_path / "sentinel.conf"), "--sentinel", *sentinel._command[1:5]]
-    node = stack.enter_context(lone(stack.enter_context(sentinel)))
+    server = RedisServer()
+    server._command[1:] = [str(tmp_path / "sentinel.conf"), "--sentinel", *server._command[1:5]]
+    node = stack.enter_context(lone(stack.enter_context(server)))
     eventually(lambda: says(node, "this is a Sentinel"))
 
 

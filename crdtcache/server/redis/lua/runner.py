@@ -15,7 +15,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgpack
 import trio
@@ -23,8 +23,6 @@ import trio
 from crdtcache.process.platforms import POSIX, apart_from_terminal, ask_with_gil, close_here
 from crdtcache.server.redis.lua import CACHE_BYTES, MEMORY_BYTES, TIME_S
 from crdtcache.server.redis.protocol import CommandError
-
-T = TypeVar("T")
 
 _STEP_S: Final = 0.05  # while the node waits for the child, it checks the script's time limit this often
 _QUICK_MS: Final = 2  # how long to wait for the child while keeping the GIL; it usually needs a tenth of that
@@ -182,7 +180,7 @@ class LuaRunner:
         self._passed_s += max(min(self._last_times[0] - wall_s, 2 * _STEP_S), self._last_times[1] - cpu_s)
         return self._spent_s >= TIME_S or self._passed_s >= _MOST_WAITS * TIME_S
 
-    def in_time(self, items: Sequence[T]) -> Iterator[T]:
+    def in_time[T](self, items: Sequence[T]) -> Iterator[T]:
         """Yield `items`, and raise `CommandError` if the script that runs this command reaches its time limit."""
         for start in range(0, len(items), 64):
             if self.is_overdue():
