@@ -39,13 +39,12 @@ class WorkerReports:
         facts["disk_holder"] = holder_of(roles)
         if roles.replica is not None:
             facts["seeds"] = seeds_of(roles.replica, roles.settings, self._assembly.state.clock.reading())
-        # Only for a rolling upgrade with 0.13.0, where this deputy also runs the handlers with `scope="one"`.
-        deputy = max(self.joined, key=lambda worker: worker.runs_0_13 and worker.listens, default=None)
+        deputy = next(iter(self.joined), None)
         for worker, last_report in self.joined.items():
             report = facts
             taken = []
             if worker is deputy:
-                report = {**facts, "deputy": True, **(duties or {})}
+                report = {**facts, **(duties or {})}
                 while records:
                     taken.append(records.popleft())
             if taken or report != last_report:

@@ -15,7 +15,7 @@ class PortAddress(NamedTuple):
     """The parsed value of `resp=` or `http=`: where a port listens, and how it is secured.
 
     `scheme` is "redis" or "http". `password` is empty if clients need none. `cert` and `key` are PEM files, or empty
-    without TLS. `confirms` is the option `confirm`, which only a replica of 0.13.0 needs.
+    without TLS.
     """
 
     scheme: str
@@ -23,7 +23,6 @@ class PortAddress(NamedTuple):
     password: bytes
     cert: str
     key: str
-    confirms: bool = False
 
     def __str__(self) -> str:
         """The address as text, the password masked."""
@@ -92,7 +91,7 @@ def _read(value: object, name: str, scheme: str) -> PortAddress:
         )
     place = f"[{host}]" if ":" in host else host
     address = parse(f"{place}:{usual if port is None else port}", f"{name}={place!r}", lowest_port=0)
-    return PortAddress(scheme, address, unquote(parts.password or "").encode(), cert, key, confirm is not None)
+    return PortAddress(scheme, address, unquote(parts.password or "").encode(), cert, key)
 
 
 read_redis = partial(_read, scheme="redis")

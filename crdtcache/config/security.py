@@ -142,7 +142,7 @@ def read_secrets(value: object, name: str) -> tuple[bytes, ...]:
     Whitespace, quotes and a comment around a secret are no part of it.
     """
     clean: list[bytes] = []
-    typed: list[bytes] = []  # Only for a rolling upgrade with 0.13.0, which calls with the secret as it was typed.
+    typed: list[bytes] = []  # up to 0.13.0, these spellings sealed the values in an overflow store
     listed = isinstance(value, (list, tuple))
     for item in value if isinstance(value, (list, tuple)) else [value]:
         given = read_file(item, f"{name}=") if isinstance(item, os.PathLike) else revealed(item)

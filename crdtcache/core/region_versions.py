@@ -3,7 +3,7 @@
     asker -> each linked member of another region    ASK_VERSION
     member -> asker                                  TELL_VERSION; the first answer of a region counts
 
-An answer has no value, so a regional value stays in its region. A member of 0.13.0 skips the question.
+An answer has no value, so a regional value stays in its region.
 """
 
 from collections.abc import Callable, Mapping

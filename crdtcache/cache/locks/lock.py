@@ -1,6 +1,6 @@
 """The context manager that lets one process of a region run a block at a time, which `Node.lock` returns.
 
-`lock_entry` has the rules of its entry, and `held_lock` what happens during its block. `named_lock` chooses its key.
+`lock_entry` has the rules of its entry, and `held_lock` what happens during its block.
 """
 
 import threading
@@ -13,8 +13,7 @@ from typing import Any, Final, NamedTuple
 from crdtcache.cache.interfaces.cluster_view import Confirm
 from crdtcache.cache.locks.held_lock import HeldLock, Holding, renewal_ms
 from crdtcache.cache.locks.lock_blocks import ends_block, take_block
-from crdtcache.cache.locks.lock_entry import Cache
-from crdtcache.cache.locks.named_lock import NamedLock
+from crdtcache.cache.locks.lock_entry import Cache, LockEntry
 from crdtcache.cache.waiting_writes import BlockingCalls
 from crdtcache.config.times_and_sizes import Seconds
 from crdtcache.errors import CrdtCacheError, LockError, LockNotOwnedError
@@ -83,7 +82,7 @@ class Lock:
         confirm: Confirm = "region",
     ) -> None:
         self._renews_ms = renewal_ms(key, ttl, renew)
-        self._entry = NamedLock(loads, waiting, key, TIMEOUTS.election_s, confirm=confirm)
+        self._entry = LockEntry(loads, waiting, key, TIMEOUTS.election_s, confirm=confirm)
         self._ttl = ttl
         self._timeout_s = timeout_s
         #: The blocks that are open. There are several only if callers share this object, and one has lost the lock.

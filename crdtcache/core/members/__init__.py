@@ -7,7 +7,6 @@ address_directory   which member is at which address
 redial              when to connect to which address; `crdtcache.network` carries that out
 families            the IPv4 and IPv6 addresses of one name
 handlers            which members take a share of the events
-old_nodes           whether a process of 0.13.0 may run in the cluster
 clock_correction    corrects a wrong clock by those of the peers
 readiness           when a new replica may take traffic
 outlived            gives up an old folder if the hosts that outlived it have lost theirs

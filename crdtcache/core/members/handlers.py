@@ -13,8 +13,6 @@ from crdtcache.core.wire.messages import HasHandlers
 
 Topics = frozenset[int]
 
-# Only for a rolling upgrade with 0.13.0, which names no topics, and expects the same handlers everywhere.
-ALL_TOPICS: Final = 0
 
 SPREAD_S: Final = 0.5
 """The longest time that a new handler waits until the members know of it."""
@@ -47,7 +45,7 @@ class Handlers:
 
     def heard(self, link: Link, message: HasHandlers) -> None:
         """Note the topics of a member."""
-        link.peer.topics = frozenset(message.topics or [ALL_TOPICS] if message.any else ())
+        link.peer.topics = frozenset(message.topics)
         self.changes += 1
 
     def spread(self) -> Callable[[], bool]:
@@ -58,13 +56,9 @@ class Handlers:
 
     def members_with(self, topic: int) -> list[int]:
         """The origins of the linked members that take a share of `topic`."""
-        return [link.hello.origin for link in self._links.values() if _includes(link.peer.topics, topic)]
+        return [link.hello.origin for link in self._links.values() if topic in link.peer.topics]
 
     def _tell(self, link: Link) -> None:
         topics = self.own | self.of_followers
         link.send(encode(HasHandlers(bool(topics), tuple(sorted(topics)))))
         self._ready[link.number] = None
-
-
-def _includes(topics: Topics, topic: int) -> bool:
-    return topic in topics or ALL_TOPICS in topics or (topic == ALL_TOPICS and bool(topics))

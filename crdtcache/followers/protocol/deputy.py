@@ -9,7 +9,7 @@ on each of them, at every step of an autoscaler.
 
 from collections.abc import Callable, Sequence
 
-from crdtcache.core.members.handlers import ALL_TOPICS, Topics
+from crdtcache.core.members.handlers import Topics
 from crdtcache.core.replica import Replica
 from crdtcache.followers.protocol import messages
 from crdtcache.followers.protocol.served_followers import FollowerState
@@ -29,8 +29,7 @@ class Deputies:
 
     def note(self, follower: FollowerState, topics: Topics) -> None:
         """Note the topics of a follower's handlers."""
-        # Only for a rolling upgrade with 0.13.0, whose worker in a failover (N14) serves the replica of its own host.
-        if topics and not (follower.runs_0_13 and follower.is_away):
+        if topics:
             self._topics[follower] = topics
         elif self._topics.pop(follower, None) is None:
             return
@@ -51,20 +50,16 @@ class Deputies:
         appointed = self._appoint()
         for follower in self._told | appointed:
             shares = appointed.get(follower, {})
-            # Only for a rolling upgrade with 0.13.0, whose workers are appointed by HOST.
-            if shares != self._told.get(follower) and not (follower.runs_0_13 and follower.same_host):
-                self._notify(follower, (messages.DEPUTY, shares.get(ALL_TOPICS, []), [*shares.items()]))
+            if shares != self._told.get(follower):
+                self._notify(follower, (messages.DEPUTY, [], [*shares.items()]))
         self._told = appointed
 
     def _appoint(self) -> dict[FollowerState, _Shares]:
         handlers = self._replica.handlers
         taken = handlers.own
         appointed = {}
-        for follower in sorted(self._topics, key=lambda each: (not each.same_host, not each.runs_0_13)):
+        for follower in sorted(self._topics, key=lambda each: not each.same_host):
             topics = self._topics[follower] - taken
-            # Only for a rolling upgrade with 0.13.0, whose deputy takes all topics or none.
-            if taken and ALL_TOPICS in taken | topics:
-                continue
             if topics:
                 appointed[follower] = {each: [self._replica.origin, *handlers.members_with(each)] for each in topics}
                 taken |= topics

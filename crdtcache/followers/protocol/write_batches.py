@@ -42,9 +42,7 @@ def batch_request(batch: WriteBatch, uncached: bytes) -> Sequence[object]:
 
 def checked_batch(request: Any) -> tuple[WriteBatch, bytes]:
     """The arguments of `batch_request`, if all are valid. Otherwise raise `Broken`."""
-    _, origin, lo, stamps, keys, expiries, values, uncached = request[:8]
-    # Only for a rolling upgrade with 0.13.0, which sends neither.
-    as_ofs, states = request[8:10] or ((), b"")
+    _, origin, lo, stamps, keys, expiries, values, uncached, as_ofs, states = request[:10]
     columns = (stamps, keys, expiries, values)
     if {*map(type, columns)} != {tuple} or type(uncached) is not bytes or {*map(len, columns)} != {len(uncached)}:
         raise Broken("the columns of a batch are malformed")
