@@ -18,7 +18,7 @@ from crdtcache.config.resolution import resolve
 from crdtcache.config.secrecy import SecretText, hides_secrets
 from crdtcache.errors import JoinRefused
 from crdtcache.node import Node, assembly_of
-from crdtcache.process.app_servers import check_threads, forks_unsafely
+from crdtcache.process.app_servers import forks_unsafely
 from crdtcache.process.reloads import close_former
 from crdtcache.process.wait import now
 from crdtcache.runtime.node_arguments import NodeArguments
@@ -85,7 +85,6 @@ class _SharedNode:
         """Start the node and wait for it, unless that was done. A failure leaves nothing running."""
         try:
             if forks_unsafely():
-                check_threads()
                 self._assembly.lifecycle.starts_after_fork = True
                 self._assembly.lifecycle.start_later(self._start_in_worker)
             else:

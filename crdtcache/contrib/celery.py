@@ -14,7 +14,9 @@ import threading
 from contextlib import suppress
 from typing import Any, Final
 
-try:
+from crdtcache.contrib._shared.requirements import importing
+
+with importing(__name__, "Celery"):
     from celery.concurrency.prefork import TaskPool as Prefork
     from celery.exceptions import SoftTimeLimitExceeded
     from celery.signals import (
@@ -25,8 +27,6 @@ try:
         worker_ready,
         worker_shutdown,
     )
-except ImportError as error:
-    raise ImportError(f"crdtcache.contrib.celery needs Celery ({error}): pip install celery") from error
 
 from crdtcache import ConfigError, JoinRefused, Node
 from crdtcache.contrib._shared.first_use import FirstUse

@@ -4,11 +4,11 @@ This is Django's engine for caches, with a check that the alias `SESSION_CACHE_A
 makes a log-out final (`_session_adapter`), so Django's own engine behaves the same.
 """
 
-try:
+from crdtcache.contrib._shared.requirements import importing
+
+with importing(__name__, "Django"):
     from django.contrib.sessions.backends import cache
     from django.core.exceptions import ImproperlyConfigured
-except ImportError as error:
-    raise ImportError(f"crdtcache.contrib.django_sessions needs Django ({error}): pip install django") from error
 
 from crdtcache.contrib.django import CrdtCache
 

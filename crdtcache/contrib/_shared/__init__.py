@@ -1,5 +1,6 @@
 """What several adapters need. `internals` is their only access to the private parts of a node.
 
+requirements     the oldest release of each framework that its adapter supports
 first_use        starts a node at its first use
 outages          how long an adapter waits for a silent replica, and what it does then
 text_options     reads options that are given as text

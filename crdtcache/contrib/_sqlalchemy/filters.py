@@ -26,13 +26,12 @@ def is_among(options: Iterable[object]) -> bool:
     return needed_parts.are_present() and any(map(_is_filter, options))
 
 
-def _is_filter(option: Any) -> bool:
+def _is_filter(option: object) -> bool:
     if not isinstance(option, Load):
         return isinstance(option, LoaderCriteriaOption)
-    steps = getattr(option, "_to_bind", None) or getattr(option, "context", None) or ()  # SQLAlchemy 1.4, or later
     return any(
         step._extra_criteria or _is_contains_eager(step) or step.strategy == _NO_LOAD  # noqa: SLF001
-        for step in (steps.values() if isinstance(steps, dict) else steps)
+        for step in option.context
         if step.strategy != _EXPRESSION
     )
 

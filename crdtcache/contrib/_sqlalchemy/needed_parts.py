@@ -15,7 +15,7 @@ from crdtcache._private_parts import PrivatePart
 from crdtcache.errors import ConfigError
 
 MERGED: Final = "_sa_event_merge_wo_load"
-"""The event after `merge(load=False)`. Early releases of SQLAlchemy 1.4 lack it."""
+"""The event after `merge(load=False)`."""
 
 
 @functools.cache
@@ -23,8 +23,7 @@ def are_present() -> bool:
     """Whether SQLAlchemy has all these parts. If not, warn once."""
     query = sqlalchemy.select()
     owners = {"_for_update_arg": query, "_with_options": query, "invoked_statement": DefaultExecutionContext}
-    if not sqlalchemy.__version__.startswith("1."):  # that series has ended, and has other names
-        owners |= {MERGED: InstanceEvents, "context": Load}
+    owners |= {MERGED: InstanceEvents, "context": Load}
     parts = {PrivatePart("SQLAlchemy", name, "no mapped object is cached"): owner for name, owner in owners.items()}
     return all(part.is_on(owner) for part, owner in parts.items())
 

@@ -25,10 +25,10 @@ import sys
 from collections.abc import Callable
 from typing import Any, Unpack
 
-try:
+from crdtcache.contrib._shared.requirements import importing
+
+with importing(__name__, "Werkzeug"):
     import werkzeug  # noqa: F401
-except ImportError as error:
-    raise ImportError(f"{__name__} needs Werkzeug ({error}): pip install 'crdtcache[responses]'") from error
 
 lazy from django.core.cache.backends.base import BaseCache
 lazy from flask_caching import Cache

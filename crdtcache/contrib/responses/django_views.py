@@ -11,9 +11,12 @@ import sys
 from collections.abc import Callable
 from typing import Any, Final
 
-from asgiref.sync import iscoroutinefunction, sync_to_async
-from django.core.cache import caches
-from django.views import View
+from crdtcache.contrib._shared.requirements import importing
+
+with importing("crdtcache.contrib.responses", "Django"):
+    from asgiref.sync import iscoroutinefunction, sync_to_async
+    from django.core.cache import caches
+    from django.views import View
 
 from crdtcache import Node
 from crdtcache.contrib._django.places import AliasPlace, place_of, spell

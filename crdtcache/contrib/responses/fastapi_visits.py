@@ -112,7 +112,7 @@ class RouteVisit(Visit):
     def watching_session(self, reads: InputReads) -> Iterator[None]:
         """Watch the session. If other code has read that before, also watch `request.state` and the like."""
         scope = self._scope
-        # Before Starlette 1.0, a session does not say whether it was read.
+        # The session of another middleware than Starlette's may not say whether it was read.
         was_read = "session" in scope and getattr(scope["session"], "accessed", True)
         yield
         if "session" in reads.attributes or (was_read and reads.attributes & _LEFT_BY_OTHERS):

@@ -5,7 +5,6 @@ rendered. The code above may render or filter it, and Flask-RESTful and flask-sm
 unfiltered. The headers of the cache are then added to the final response, by `after_this_request`.
 """
 
-import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from typing import Any, Final
@@ -30,7 +29,6 @@ from crdtcache.values.registry import learning_classes
 
 _IS_PAGE: Final = "crdtcache.is_page"  # a key in the WSGI environ
 _HOOKS: Final = "_crdtcache_hooks"  # an attribute of the request
-_HAS_SIGNALS: Final = "blinker" in sys.modules  # Flask before 2.3 can run without
 
 
 class ViewVisit(Visit):
@@ -123,10 +121,7 @@ class ViewVisit(Visit):
         return current_app.response_class([page.body], page.status, page.headers + self.cache_headers())
 
     def _answering(self, page: Page) -> Page:
-        if _HAS_SIGNALS:
-            self.request.environ[_IS_PAGE] = True
-        elif not page.header("cache-control"):
-            page = page._replace(headers=[*page.headers, ASK_EACH_TIME])
+        self.request.environ[_IS_PAGE] = True
         return page.answering(self.request.headers.get("If-None-Match"))
 
     def _with_status(self, response: Any) -> Any:
@@ -178,10 +173,9 @@ def end_hooks(_app: object = None, **_: object) -> set[str]:
     return set(reads.names)
 
 
-if _HAS_SIGNALS:
-    request_started.connect(_watch_hooks)
-    request_finished.connect(_add_default)
-    request_tearing_down.connect(end_hooks)
+request_started.connect(_watch_hooks)
+request_finished.connect(_add_default)
+request_tearing_down.connect(end_hooks)
 
 
 def _headers_of(response: Any) -> Headers:

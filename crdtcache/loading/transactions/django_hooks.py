@@ -22,9 +22,7 @@ _FAILED_IN_LIBPQ: Final = (3, 4)  # PQTRANS_INERROR, and PQTRANS_UNKNOWN of a lo
 
 
 def _in_transaction(connection: Any) -> bool:
-    # Django before 4.1 has no `atomic_blocks`. There, only the connection's autocommit flag shows a transaction.
-    blocks = getattr(connection, "atomic_blocks", None)
-    if blocks:
+    if blocks := connection.atomic_blocks:
         try:
             return not blocks[-1]._from_testcase  # noqa: SLF001
         except AttributeError:
@@ -145,8 +143,7 @@ def follow_django(_arguments: object = ()) -> None:
         __import__("django.db.backends.signals")
     _listen()
     if "settings" in vars(connections):  # otherwise there is no connection, and Django may not be configured yet
-        is_old = sys.modules["django"].VERSION < (4, 1)
-        for connection in connections.all() if is_old else connections.all(initialized_only=True):
+        for connection in connections.all(initialized_only=True):
             if hasattr(connection, "in_atomic_block") and (transaction := _follower(connection).transaction()):
                 transaction.enter()
 

@@ -70,10 +70,7 @@ def _separate_receivers(patches: Patches) -> None:
                 disconnect()
 
     def live_receivers(real: Callable[..., Any], signal: Any, sender: Any) -> Any:
-        found = real(signal, sender)
-        if isinstance(found, tuple):  # from Django 5.0 on, the async ones are apart
-            return tuple(map(_one_copy_of_each, found))
-        return _one_copy_of_each(found)
+        return tuple(map(_one_copy_of_each, real(signal, sender)))  # the sync ones, and the async ones
 
     patches.callback(disconnect_copies)
     patches.method(Signal, "connect", connect)

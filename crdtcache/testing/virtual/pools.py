@@ -27,7 +27,7 @@ def install(patches: Patches) -> None:
     patches.method(ThreadPoolExecutor, "shutdown", _in_own_pool)
     with suppress(ImportError):  # the one thread in which Django's `sync_to_async` runs
         _makers[import_module("asgiref.sync").SyncToAsync.single_thread_executor] = partial(ThreadPoolExecutor, 1)
-    with suppress(ImportError, KeyError):  # before anyio 4.17, each loop has its own threads
+    with suppress(ImportError, KeyError):  # an anyio without this private pool has threads for each loop
         backend = import_module("anyio._backends._asyncio")
         pool = vars(backend)["_threadpool"]
         patches.attribute(backend, "_threadpool", PerProcess(pool, type(pool)))

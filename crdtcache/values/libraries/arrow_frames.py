@@ -8,8 +8,6 @@ from typing import Any, Final
 from crdtcache.errors import EncodeError
 from crdtcache.values.libraries import Encoding, exactly, loaded
 
-_OLDEST: Final = (14, 0, 1)  # the oldest accepted pyarrow; earlier ones unpickle parts of a stream, which can run code
-
 _CONTINUATION: Final = b"\xff\xff\xff\xff"
 _SCHEMA, _DICTIONARY, _BATCH = 1, 2, 3  # the type codes of Arrow IPC messages
 # The most rows that a stream may announce. A column of nulls takes no bytes, so the stream's size is no bound.
@@ -17,10 +15,9 @@ _MOST_ROWS: Final = 1 << 32
 
 
 def arrow() -> Any:
-    """The imported module pyarrow. Raises `EncodeError`, with advice to install it, if it is missing or too old."""
-    module = sys.modules.get("pyarrow")
-    if module is None or tuple(int(part) for part in module.__version__.split(".")[:3]) < _OLDEST:
-        raise EncodeError("frames are stored as Arrow IPC, which needs pyarrow 14.0.1 or later: pip install pyarrow")
+    """The imported module pyarrow. Raises `EncodeError`, with advice to install it, if it is missing."""
+    if (module := sys.modules.get("pyarrow")) is None:
+        raise EncodeError("frames are stored as Arrow IPC, which needs pyarrow: pip install pyarrow")
     return module
 
 
