@@ -79,11 +79,7 @@ static PyObject *read_datetime(Format *format, Zone *zone, const uint8_t *date, 
 
 static PyObject *read_uuid(Format *format, const uint8_t *payload)
 {
-#if PY_VERSION_HEX >= 0x030D0000
     PyObject *number = PyLong_FromUnsignedNativeBytes(payload, UUID_BYTES, Py_ASNATIVEBYTES_BIG_ENDIAN);
-#else
-    PyObject *number = _PyLong_FromByteArray(payload, UUID_BYTES, false, false);
-#endif
     PyObject *uuid = number != NULL ? format->uuid->tp_alloc(format->uuid, 0) : NULL;
     if (uuid != NULL && !(set_slot(format->uuid_int, uuid, number)
                           && set_slot(format->uuid_is_safe, uuid, format->unknown_safety)))
@@ -154,12 +150,8 @@ static uint8_t *put_uuid(Format *format, uint8_t *next, PyObject *uuid)
 {
     PyObject *number = get_slot(format->uuid_int, uuid);
     bool fits = number != NULL && PyLong_Check(number);
-#if PY_VERSION_HEX >= 0x030D0000
     int flags = Py_ASNATIVEBYTES_BIG_ENDIAN | Py_ASNATIVEBYTES_UNSIGNED_BUFFER | Py_ASNATIVEBYTES_REJECT_NEGATIVE;
     fits = fits && (size_t)PyLong_AsNativeBytes(number, next, UUID_BYTES, flags) <= UUID_BYTES;
-#else
-    fits = fits && _PyLong_AsByteArray((PyLongObject *)number, next, UUID_BYTES, false, false) == 0;
-#endif
     Py_XDECREF(number);
     if (!fits)
         PyErr_Clear(); /* no Python code has run, so the error is about the number */

@@ -205,8 +205,6 @@ def _hook_into_uvicorn() -> None:
 
 
 def _may_raise_sigterm(server: Any) -> bool:
-    if not hasattr(server, "capture_signals"):  # before 0.29, uvicorn raises no signal again
-        return False
     return not _CAPTURED_SIGNALS.is_on(server) or signal.SIGTERM in getattr(server, _CAPTURED_SIGNALS.name)
 
 
@@ -215,8 +213,8 @@ def _finalize(call: Callable[[], object]) -> None:
     _finalizers[call] = Finalize(None, call, exitpriority=-1)
 
 
-def await_end(thread: threading.Thread, ended: threading.Event, timeout: float) -> None:
-    """Wait for the end of a thread that was asked to end. `ended` is set at its end.
+def await_end(thread: threading.Thread, timeout: float) -> None:
+    """Wait for the end of a thread that was asked to end.
 
     If a signal interrupts the wait, the process may be about to exit. A second, short wait is then registered for the
     exit, so that the thread can finish its work.
@@ -224,7 +222,7 @@ def await_end(thread: threading.Thread, ended: threading.Event, timeout: float) 
     try:
         thread.join(timeout)
     except BaseException:
-        at_exit(partial(ended.wait, _LAST_S))
+        at_exit(partial(thread.join, _LAST_S))
         raise
 
 
@@ -238,7 +236,7 @@ def despite_signals(close: Callable[[], None], ended: threading.Event, seconds: 
         close()
     except SystemExit, KeyboardInterrupt:
         with suppress(SystemExit, KeyboardInterrupt):
-            ended.wait(seconds)  # no join: Python 3.11 counts a thread as ended once a join was interrupted
+            ended.wait(seconds)
 
 
 def not_at_exit(call: Callable[[], object]) -> None:

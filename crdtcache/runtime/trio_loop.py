@@ -1,7 +1,7 @@
 """The trio run in which a node's drivers live: its thread, if it has one, and the way to stop it from outside.
 
 A daemon thread cannot keep a process alive, but it dies without its `finally`, so it is ended at exit. Ending it starts
-no thread, which Python 3.12 refuses at exit, and makes no name lookup, which may take half a minute.
+no thread, which Python refuses at exit, and makes no name lookup, which may take half a minute.
 """
 
 import contextlib
@@ -139,6 +139,6 @@ class TrioLoop:
         if thread is None or thread is threading.current_thread() or self._pid != os.getpid():
             return
         self._ask_to_end(handover_s(timeout))
-        await_end(thread, self._ended, timeout)
+        await_end(thread, timeout)
         if thread.is_alive():
             _log.warning("the network thread did not end within %g s and is left behind", timeout)

@@ -74,7 +74,7 @@ class HandlerThread:
         with self._starting:
             if self._thread is not None or self._calls.empty():
                 return
-            # From Python 3.14 on, the thread may inherit the writer's context, such as its `partition_ttl`.
+            # In an empty context, or the thread might inherit the writer's context, such as its `partition_ttl`.
             serve = partial(Context().run, self._serve, self._calls)
             thread = threading.Thread(target=serve, name="crdtcache handlers", daemon=True)
             self._thread, self._problem = thread, None

@@ -22,7 +22,6 @@ from crdtcache.loading.runs import inside
 from crdtcache.loading.transactions.tracking import Transaction
 from crdtcache.values.libraries.sqlalchemy_rows import has_rows
 
-_READ: Final = SqlEffect.READ
 _NAME: Final = "_crdtcache_watcher"  # a session has one, and a connection a tuple of them
 
 
@@ -79,7 +78,7 @@ class Watcher:
         if self.transaction is not None:
             self.transaction.note(sql)
         if self.rows is None:
-            if effect is not _READ and self.progress.note(effect):
+            if effect is not SqlEffect.READ and self.progress.note(effect):
                 self.progress.note_lock(RowLock(sql, values, None, connection, effect))
         elif self.rows.is_rereading:
             return

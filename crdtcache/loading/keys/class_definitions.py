@@ -120,9 +120,7 @@ def _new_name(kind: type) -> _Name:
 
 
 def _plain_name(kind: type) -> str:
-    # Python 3.13 defines the path classes in `pathlib._local`. Use "pathlib", so that all versions make the same keys.
-    module = "pathlib" if kind.__module__ == "pathlib._local" else module_name(kind.__module__)
-    return f"{module}.{own_name(kind, class_name)}"
+    return f"{module_name(kind.__module__)}.{own_name(kind, class_name)}"
 
 
 def _owner_of_name(kind: type) -> Any:
@@ -229,7 +227,7 @@ def _attributes(kind: type) -> Iterator[tuple[str, object]]:
 def _annotations(kind: type) -> object:
     try:
         return inspect.get_annotations(kind)
-    except NameError:  # since Python 3.14 they are evaluated here, and may name what only type checkers import
+    except NameError:  # they are evaluated here, and may name what only type checkers import
         return getattr(kind, "__annotate__", None)
 
 

@@ -57,33 +57,24 @@ def place(code: CodeType, source: str) -> tuple[object, ...]:
     two lambdas on one line apart.
 
     Decision: the span comes from the syntax tree. The positions of instructions differ between versions of Python, and
-    a key that depended on them would hide a result from `invalidate` during an upgrade. The rules below select the span
-    that the last instruction has in Python 3.11 for nearly all functions, because stored keys of release 0.2.0 contain
-    that one.
+    a key that depended on them would hide a result from `invalidate` during an upgrade. Stored keys contain the span
+    that the rules below select, so those must not change.
     """
     spans: list[Any] = [span for span in code.co_positions() if None not in span]
     found = _functions(source).get((code.co_firstlineno, code.co_name), [])
     # Several lambdas begin on this line. Choose the innermost one that contains the instructions of `code`.
     if len(found) > 1:
-        found = sorted((each for each in found if _is_source_of(each, code, spans)), key=lambda each: each.col_offset)
+        found = sorted((each for each in found if _is_source_of(each, spans)), key=lambda each: each.col_offset)
     if not found:
         return code.co_firstlineno, max(spans, default=None)
     body = found[-1].body if isinstance(found[-1].body, list) else [found[-1].body]
     return code.co_firstlineno, max(span for part in body for span in _spans(part))
 
 
-def _is_source_of(function: Any, code: CodeType, spans: list[Span]) -> bool:
-    """Whether the body of the lambda `function` holds all instructions of `code`."""
+def _is_source_of(function: Any, spans: list[Span]) -> bool:
+    """Whether the body of the lambda `function` holds all instructions, which have these `spans`."""
     real = [span for span in spans if span[3]]
-    if real:
-        return all(_holds(_span(function.body), span) for span in real)
-    # In Python 3.12 and 3.13, a lambda that returns a constant has no column numbers in its code. Compile the
-    # candidate, and compare its constants and parameters instead.
-    if not _is_constant(function.body):
-        return False
-    compiled = compile(ast.Expression(function), "", "eval").co_consts
-    own = next(each for each in compiled if isinstance(each, CodeType))
-    return (repr(own.co_consts), own.co_varnames) == (repr(code.co_consts), code.co_varnames)
+    return bool(real) and all(_holds(_span(function.body), span) for span in real)
 
 
 def _holds(outer: Span, inner: Span) -> bool:

@@ -18,8 +18,7 @@ def install(patches: Patches) -> None:
     """Replace them."""
     patches.function(_thread.allocate_lock, _VirtualLock)
     patches.function(threading.RLock, _RLock)
-    if threading.Lock is not _thread.allocate_lock:  # a class from Python 3.13 on
-        patches.everywhere(threading.Lock, _either_class(threading.Lock, _VirtualLock))
+    patches.everywhere(threading.Lock, _either_class(threading.Lock, _VirtualLock))
     patches.everywhere(queue.SimpleQueue, _either_class(queue.SimpleQueue, queue.Queue))
     patches.function(_thread.start_new_thread, _start_new_thread)
     patches.method(threading.Thread, "start", _start)
