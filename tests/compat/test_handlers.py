@@ -1,5 +1,4 @@
 """With the same handler with `scope="one"` everywhere, each event is handled once beside the last release."""
-# Only for a rolling upgrade with 0.13.0.
 
 import sys
 from contextlib import ExitStack
@@ -48,9 +47,6 @@ def test_the_workers_of_a_reload_handle_each_event_once(direction, last_release,
         for worker in workers:
             assert worker("node.wait_ready(60)")
             worker(SUBSCRIBE)
-        # The worker of 0.13.0 learns of its duty with the next status of the replica.
-        old = workers[trees.index(last_release)]
-        eventually(lambda: old("node._state.cluster.handler_candidates()"))
         for worker in workers:
             eventually(lambda worker=worker: worker("node.set('job', 1) and node.get('n:job')"))
         workers[1](f"node.set_many(dict.fromkeys({KEYS}, 1)) and 0")

@@ -11,7 +11,6 @@ from tests.protocol.following import cluster
 def world():
     world = cluster("abc")
     world.run(10_000)
-    assert not world["a"].old_nodes.may_run
     return world
 
 
@@ -74,14 +73,6 @@ def test_a_roll_call_sends_it_to_all(world, worker):
     world.step(5)  # the ack waits until the worker's next write would be the newer one
     assert len(world["a"].ready()) == 1
     worker.exchange()
-    assert len(world["a"].ready()) == 2
-
-
-def test_it_leaves_at_once_while_the_former_release_may_run(world, worker):
-    world["a"].old_nodes.note_workers(any_old=True)
-    world.step(10)
-    world.carry()
-    load(worker, "k")
     assert len(world["a"].ready()) == 2
 
 

@@ -59,8 +59,6 @@ def faults(state: str, calls: tuple[Call, ...], found: dict[str, Cell]) -> str:
         allowed = {row.ending}
         if state == "full_queue" and (usual.after != usual.before or row.ending != table.MISSES):
             allowed.add(table.DELETES if name == "Node.writes" else table.RAISES)  # its function has run by then
-        if state == "stalled" and name.endswith("cache_clear"):
-            allowed.add(table.IS_QUEUED)  # it is no scan while the worker knows that no process of 0.13.0 runs
         # A successor that loads takes writes and the results of cached functions, and shows tags and counters.
         is_result = "cached" in name and cell.after == NEW
         may_work = state == "loading" and (works(cell, usual) or is_result)

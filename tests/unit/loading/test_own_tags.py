@@ -68,11 +68,9 @@ async def _change(item):
     pass
 
 
-@pytest.mark.parametrize("scans", [False, True], ids=["alone", "beside 0.13.0"])
 @pytest.mark.parametrize("end", ENDINGS.values(), ids=ENDINGS)
-def test_other_keys_below_the_template_stay(end, scans, monkeypatch):
+def test_other_keys_below_the_template_stay(end):
     stock = Stock(node := Node())
-    monkeypatch.setattr(node._loads.invalidations, "may_run_0_13", lambda: scans)
     read = stock.translated()
     read(1), read(1, "de")
     node.get_or_set("stock:1:fr", "loaded without own tags")
@@ -80,7 +78,7 @@ def test_other_keys_below_the_template_stay(end, scans, monkeypatch):
     node.incr("stock:1:views", 3)
     with node.lock("stock:1:lock"):
         end(node, read)
-    assert (node["stock:1:cart"], node["stock:1:views"], "stock:1:fr" in node) == (["tea"], 3, not scans)
+    assert (node["stock:1:cart"], node["stock:1:views"], "stock:1:fr" in node) == (["tea"], 3, True)
     stock.row = "new"
     assert [read(1, language) for language in ("en", "de", "fr")] == ["new"] * 3
 

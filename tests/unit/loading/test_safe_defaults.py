@@ -10,7 +10,6 @@ import uuid
 import pytest
 
 from crdtcache import ConfigError, Node
-from crdtcache.loading.invalidations import Invalidations
 from crdtcache.testing import FakeClock
 from tests.extras import needed
 from tests.waiting import eventually
@@ -213,18 +212,6 @@ def test_a_stale_result_covers_only_an_outage(make, is_outage, way):
     else:
         with pytest.raises(type(error)):
             call()
-
-
-@pytest.mark.parametrize("version", [0, 2])
-def test_a_key_with_a_colon_is_invalidated_beside_0_13_which_spells_it_otherwise(monkeypatch, version):
-    cache, former = Node(clock=FakeClock()), "page:https://shop" + "\x1f@2" * bool(version)
-    page = cache.cached(key="page:{url}", ttl=600, version=version)(lambda url: "new")
-    for has_old_nodes in False, True:
-        monkeypatch.setattr(Invalidations, "may_run_0_13", lambda _, answer=has_old_nodes: answer)
-        cache[former] = "old"
-        page.invalidate("https://shop")
-        assert (page("https://shop"), former in cache) == ("new", not has_old_nodes)
-        assert cache.ttl(page.key("https://shop")) == (1 if has_old_nodes else 600)
 
 
 @pytest.mark.parametrize("decorator", ["invalidates", "writes"])
