@@ -23,23 +23,21 @@ Here middleware, dependencies and hooks also run before a hit, and nothing that 
 
 import sys
 from collections.abc import Callable
-from typing import Any, Unpack
+from typing import TYPE_CHECKING, Any, Unpack
 
 from crdtcache.contrib._shared.requirements import importing
 
 with importing(__name__, "Werkzeug"):
     import werkzeug  # noqa: F401
 
-lazy from django.core.cache.backends.base import BaseCache
-lazy from flask_caching import Cache
-
 from crdtcache import Node
 from crdtcache.contrib.responses.options import Options, check_options
 from crdtcache.errors import ConfigError
-lazy from crdtcache.contrib._django.places import is_of_django
-lazy from crdtcache.contrib.responses.django_views import ViewDecorator
-lazy from crdtcache.contrib.responses.fastapi_routes import CachedRoute
-lazy from crdtcache.contrib.responses.flask_views import view_decorator
+
+# No import of a framework is lazy here. `help` and freezegun resolve lazy names, and a service has only one framework.
+if TYPE_CHECKING:
+    from django.core.cache.backends.base import BaseCache
+    from flask_caching import Cache
 
 __all__ = ["cached_response", "cached_view"]
 
@@ -66,11 +64,14 @@ def cached_response(
         kind = type(cache).__name__
         raise ConfigError(f"cached_response needs a Node, and got a {kind}: write @cached_response(node, ...)")
     check_options("cached_response", options)
+    from crdtcache.contrib.responses.fastapi_routes import CachedRoute
+
     return lambda function: CachedRoute(cache, function, options).endpoint()
 
 
 def cached_view(
-    cache: Node[Any, Any] | Cache | BaseCache, **options: Unpack[Options]
+    cache: "Node[Any, Any] | Cache | BaseCache",  # noqa: UP037
+    **options: Unpack[Options],
 ) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
     """Decorator: as `cached_response`, for a view of Flask or Django. Put it below all checks of permissions.
 
@@ -83,11 +84,17 @@ def cached_view(
     """
     check_options("cached_view", options)
     if _is_for_django(cache):
+        from crdtcache.contrib.responses.django_views import ViewDecorator
+
         return ViewDecorator(cache, options)
+    from crdtcache.contrib.responses.flask_views import view_decorator
+
     return view_decorator(cache, options)
 
 
 def _is_for_django(cache: object) -> bool:
     if "django.core.cache" not in sys.modules:
         return False
+    from crdtcache.contrib._django.places import is_of_django
+
     return is_of_django(cache) or (isinstance(cache, Node) and "flask" not in sys.modules)
