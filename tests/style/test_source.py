@@ -138,3 +138,9 @@ def test_the_readme_and_ci_run_the_same_tests():
     script = TOP / ".ci/run"
     shown = subprocess.run(["bash", str(script), "--show"], capture_output=True, text=True, check=True).stdout
     assert checks.readme_command_faults((TOP / "README.md").read_text(), shown, script.read_text()) == []
+
+
+def test_the_plugin_of_pytest_loads_no_node():
+    code = "import inspect, crdtcache.contrib.pytest as plugin\n"
+    code += "for name in plugin.__all__: inspect.signature(getattr(plugin, name))"
+    assert checks.loaded_too_much(loaded_by(code), ("crdtcache.node", "crdtcache.core")) == []
