@@ -1,4 +1,4 @@
-"""A clear covers all results of the cluster, or raises, also in a process that has just started."""
+"""In a process that has just started, a clear ends all results of the cluster, and a scan covers all keys or raises."""
 
 import asyncio
 
@@ -6,6 +6,7 @@ import pytest
 import trio
 
 from crdtcache import MISSING, NoAnswer, Node, StateError
+from crdtcache.node import assembly_of
 from crdtcache.timeouts import TIMEOUTS
 from tests.waiting import eventually
 
@@ -73,9 +74,19 @@ def test_a_job_ends_the_results_on_its_disk(tmp_path):
         assert not served(job, 5_000)
 
 
+def delete_by_scan(job):
+    """What Django's `delete_pattern` does."""
+    parts = assembly_of(job)
+    parts.scans.run(lambda: job.delete_many(parts.reader.known_keys("price:")))
+
+
 def test_a_scan_that_would_block_its_own_network_raises_at_once():
+    async def scan_in_loop(job):
+        async with job:
+            delete_by_scan(job)
+
     with pytest.raises(NoAnswer, match="only the keys"):
-        trio.run(clear_in_loop, Node(list, listen=None, close_timeout=0.01, insecure=True))
+        trio.run(scan_in_loop, Node(list, listen=None, close_timeout=0.01, insecure=True))
 
 
 @pytest.fixture
@@ -86,11 +97,11 @@ def short_timeouts(monkeypatch):
 
 @pytest.mark.usefixtures("short_timeouts")
 @pytest.mark.parametrize("follow", [False, True])
-def test_without_a_member_it_ends_what_it_knows_and_raises(follow):
+def test_without_a_member_a_scan_ends_what_it_knows_and_raises(follow):
     with Node(list, listen=None, follow=follow, close_timeout=0.01, insecure=True) as job:
         job["price:eu:1"] = 1
         with pytest.raises(NoAnswer, match="only the keys"):
-            prices(job).cache_clear()
+            delete_by_scan(job)
         assert not served(job, 2)
 
 
@@ -110,4 +121,4 @@ def test_a_refused_node_does_not_wait_for_keys(service, follow, monkeypatch):
     monkeypatch.setattr(TIMEOUTS, "scan_outage_s", 3_600)
     job = Node([service.status()["address"]], listen=None, follow=follow, cluster="another")
     with job, pytest.raises((NoAnswer, StateError), match="refused"):
-        prices(job).cache_clear()
+        delete_by_scan(job)

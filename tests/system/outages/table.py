@@ -73,7 +73,7 @@ TABLE = [
             "incr aincr decr clear",
             "Node": "invalidate_tags ainvalidate_tags invalidates writes",
             "Namespace": "aclear",
-            _FUNCTIONS: "invalidate put",
+            _FUNCTIONS: "invalidate put cache_clear",
             "Counter": "incr decr reset",
             "Django": "set aset set_many aset_many",
             "Flask": "set set_many",
@@ -104,7 +104,7 @@ TABLE = [
             "Django": "keys iter_keys",
         },
     ),
-    Row("a scan", 20, RAISES_MIDWAY, {_FUNCTIONS: "cache_clear", "Django": "delete_pattern"}),
+    Row("a scan", 20, RAISES_MIDWAY, {"Django": "delete_pattern"}),
     Row(
         "an adapter's lookups, `add` and `touch`",
         20,
