@@ -15,7 +15,7 @@ from crdtcache.errors import EncodeError
 from crdtcache.former_paths import STORED_AS
 from crdtcache.values.pydantic_models import described_fields
 
-# All Pythons and all releases must store the same name. Python 3.13 has moved the paths to `pathlib._local`.
+# All releases must store the same name, wherever a class is defined today.
 _STORED_AS: Final = {"pathlib._local": "pathlib", **STORED_AS}
 _ARGUMENTS: Final = PrivatePart("pydantic", "__pydantic_generic_metadata__", "its models are refused")
 _VALIDATORS: Final = PrivatePart("pydantic", "__pydantic_decorators__", "its models are refused")
