@@ -5,13 +5,13 @@
 
 import io
 from contextlib import contextmanager
+from functools import cached_property
 
 import fastapi
 import flask
 from django.core.handlers.asgi import ASGIRequest
 from django.core.handlers.wsgi import WSGIRequest
 from django.http import HttpResponse, StreamingHttpResponse
-from django.utils.functional import cached_property  # before 3.12, that of functools has one lock for all processes
 from fastapi.responses import StreamingResponse
 
 from crdtcache.contrib.django import CrdtCacheMiddleware

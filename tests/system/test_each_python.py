@@ -52,7 +52,7 @@ def test_two_workers_share_a_replica_process_and_an_object_reaches_another_host(
 
 
 def test_a_handler_lacks_the_context_of_the_write_that_has_started_its_thread():
-    """A new thread inherits the context in the free-threaded build of Python 3.14."""
+    """A new thread inherits the context in the free-threaded build."""
     cache, limits = Node(), []
     with cache.on("set", call=lambda _: limits.append(presence.age_limit.get())):
         with assigned(presence.age_limit, lambda *_: True):

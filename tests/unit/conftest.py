@@ -64,10 +64,7 @@ def _noted_sleep(seconds: float) -> None:
     _sleep(seconds)
 
 
-# Under coverage, each new thread calls `sys.settrace`, which runs the audit hooks. In Python 3.11, that call raises
-# if another thread is within such a hook.
-if sys.gettrace() is None:
-    sys.addaudithook(_audit)
+sys.addaudithook(_audit)
 
 
 def _guarded(item: pytest.Item) -> Generator[None]:

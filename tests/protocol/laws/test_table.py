@@ -58,7 +58,7 @@ def test_what_is_evicted_was_used_before_all_that_the_young_generation_holds(
 
 
 def test_a_lookup_in_the_middle_of_an_eviction_does_no_harm(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Lookups take no lock, and change the order. From Python 3.12 on, a finalizer may also run between two calls."""
+    """Lookups take no lock, and change the order. A finalizer may also run between two calls."""
     table = PythonTable(3, None)
     for key in range(3):
         put(table, key)

@@ -258,13 +258,3 @@ def test_djangos_pages_come_back_as_they_were_sent_and_too_large_ones_are_not_ke
     assert "Django's cache" in warning
     assert "(logged once)" in warning
     assert unstored == "4"
-
-
-def test_an_older_django_gets_an_error_that_names_the_minimum():
-    script("""
-    import pytest
-    from django.core.cache.backends.base import BaseCache
-    del BaseCache.make_and_validate_key
-    with pytest.raises(ImportError, match="needs Django 4.2 or later"):
-        import crdtcache.contrib.django
-    """)

@@ -33,7 +33,7 @@ def test_after_a_log_in_the_next_request_may_reach_any_worker_of_the_region():
         request = Worker(other, log_in.session_key)
         assert request["user"] == "Ada"
         request["calls"] = 1
-        asyncio.run(request.asave()) if hasattr(request, "asave") else request.save()  # from Django 5.1
+        asyncio.run(request.asave())
         assert Worker(one, log_in.session_key)["calls"] == 1
         Worker(one, log_in.session_key).flush()
         assert not Worker(other, log_in.session_key).load()
@@ -52,8 +52,7 @@ def test_a_log_out_wins_over_a_request_that_saves_the_session_at_the_same_time()
     from tests.stalls import stall
     with LocalCluster(2) as cluster:
         one, other = cluster
-        in_a_loop = [lambda session: asyncio.run(session.aflush())] if hasattr(Worker, "aflush") else []
-        for log_out in (Worker.flush, *in_a_loop):
+        for log_out in (Worker.flush, lambda session: asyncio.run(session.aflush())):
             log_in = Worker(one)
             log_in["user"] = "Ada"
             log_in.save()
@@ -98,8 +97,7 @@ def test_a_log_out_between_the_check_and_the_write_of_a_save_is_final():
 
     with LocalCluster(2) as cluster:
         one, other = cluster
-        in_a_loop = [lambda session: asyncio.run(session.asave())] if hasattr(Worker, "asave") else []
-        for save in (Worker.save, *in_a_loop):
+        for save in (Worker.save, lambda session: asyncio.run(session.asave())):
             log_in = Worker(other)
             log_in["user"] = "Ada"
             log_in.save()
@@ -136,8 +134,7 @@ def test_a_session_that_was_evicted_here_is_fetched(tmp_path):
         async def main():
             assert (await SessionStore(sessions[0]).aload())["user"] == 0
 
-        if hasattr(SessionStore, "aload"):
-            asyncio.run(main())
+        asyncio.run(main())
     """)
 
 

@@ -90,9 +90,9 @@ def test_fastapi_shows_the_response_class_of_an_included_route():
     app, router = fastapi.FastAPI(openapi_url=None), fastapi.APIRouter()
     router.get("/")(endpoint := lambda: "")
     app.include_router(router, prefix="/text", default_response_class=fastapi.responses.PlainTextResponse)
-    [included] = getattr(fastapi.routing, "iter_route_contexts", iter)(app.routes)
+    [included] = fastapi.routing.iter_route_contexts(app.routes)
     assert included.response_class is fastapi.responses.PlainTextResponse
-    original = getattr(included, "original_route", included)
+    original = included.original_route
     assert (type(original), original.endpoint) == (fastapi.routing.APIRoute, endpoint)
 
 

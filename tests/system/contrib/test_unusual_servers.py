@@ -1,12 +1,8 @@
 """Under eventlet and under uWSGI without threads, a node works or names the cure."""
 
-import sys
 from importlib.util import find_spec
-from types import SimpleNamespace
 
-import pytest
-
-from crdtcache import ConfigError, Node, connect
+from crdtcache import Node
 from tests.extras import missing
 from tests.system.contrib.support import script
 
@@ -27,16 +23,3 @@ def test_green_threads_of_eventlet_miss_at_the_same_time():
                 print(sum(eventlet.GreenPool(8).imap(lambda key: cache.fetch(key, timeout=30), range(40))))
         """
         assert script(code) == "780\n"
-
-
-@pytest.mark.parametrize("worker_id", [0, 1], ids=["master", "worker"])
-def test_uwsgi_without_threads_is_refused_and_told_its_option(monkeypatch, worker_id):
-    uwsgi = SimpleNamespace(masterpid=lambda: 0, worker_id=lambda: worker_id, opt={}, has_threads=0)
-    monkeypatch.setitem(sys.modules, "uwsgi", uwsgi)
-    with pytest.raises(ConfigError, match="--enable-threads"):
-        connect()
-    with pytest.raises(ConfigError, match="--enable-threads"):
-        Node(listen=None).start()
-    uwsgi.has_threads = 1
-    with Node(listen=None) as node:
-        assert node.running

@@ -16,7 +16,6 @@ pip = [sys.executable, "-m", "pip", "download", "-q", "--no-deps", "--no-binary"
 subprocess.run([*pip, "-d", folder, wanted], check=True)
 [archive] = folder.glob("*.tar.gz")
 with tarfile.open(archive) as packed:
-    packed.extraction_filter = getattr(tarfile, "data_filter", None)  # since Python 3.11.4
     packed.extractall(folder, [file for file in packed if "/tests/cache/" in file.name])
 [tests] = folder.glob("*/tests")
 suite = [sys.executable, "-X", "dev", "-W", "error", "-m", "tests.system.frameworks.django_suite", tests]

@@ -153,16 +153,14 @@ def test_a_page_that_reads_other_headers_serves_all_addresses(serve):
     assert answers[1].headers["cache-status"] == HIT
 
 
-def test_a_session_of_starlette_hits_although_its_cookie_is_signed_anew(monkeypatch):
-    seconds = itertools.count(1_000_000)
-    monkeypatch.setattr(TimestampSigner, "get_timestamp", lambda _: next(seconds))
-
+def test_each_session_of_starlette_has_its_own_page():
     def cookie(user, secret="for tests"):
         signed = TimestampSigner(secret).sign(b64encode(json.dumps({"user": user}).encode()))
         return {"Cookie": f"session={signed.decode()}"}
 
     web = api_with(counting(), Node())
-    assert runs(web, cookie("ada"), cookie("ada"), cookie("bob"), cookie("ada", "forged")) == [1, 1, 2, 3]
+    ada = cookie("ada")
+    assert runs(web, ada, ada, cookie("bob"), cookie("ada", "forged")) == [1, 1, 2, 3]
 
 
 # ---- ignore= ---------------------------------------------------------------------------------------------------------

@@ -16,7 +16,7 @@ pytestmark = pytest.mark.skipif(not hasattr(os, "fork"), reason="no fork here")
 
 PRELUDE = """
     import ctypes, gc, json, os, sys, threading, time, traceback, warnings
-    warnings.simplefilter("ignore", DeprecationWarning)  # 3.12 and later warn of forks beside threads, ours too
+    warnings.simplefilter("ignore", DeprecationWarning)  # Python warns of forks beside threads, ours too
     from crdtcache import Node
     from crdtcache.runtime.trio_loop import TrioLoop
 

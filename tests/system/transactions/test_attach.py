@@ -12,7 +12,7 @@ from tests.system.transactions.serving import serving
 sa, orm, mutable = needed("sqlalchemy"), needed("sqlalchemy.orm"), needed("sqlalchemy.ext.mutable")
 attach = needed("crdtcache.contrib.sqlalchemy").attach
 
-Base = orm.declarative_base()  # as SQLAlchemy 1.4 has it too
+Base = orm.declarative_base()
 likes = sa.Table(
     "likes", Base.metadata, sa.Column("user", sa.ForeignKey("user.id")), sa.Column("post", sa.ForeignKey("post.id"))
 )
@@ -74,7 +74,7 @@ def copied(value):
 
 @pytest.fixture
 def engine(tmp_path):
-    engine = sa.create_engine(f"sqlite:///{tmp_path}/blog.db", future=True)
+    engine = sa.create_engine(f"sqlite:///{tmp_path}/blog.db")
     Base.metadata.create_all(engine)
     with orm.Session(engine) as session, session.begin():
         ada, bob = User(id=1, credits=10, options={}, story="long"), Admin(id=2, credits=20, level=3)
@@ -96,7 +96,7 @@ def post(engine):
 
 @pytest.fixture
 def session(engine, post):
-    with orm.Session(engine, future=True) as session:
+    with orm.Session(engine) as session:
         yield session
 
 
@@ -541,7 +541,6 @@ def test_a_lock_leaves_inserted_and_deleted_members_to_the_caller(session, post,
     assert [each.id for each in ada.posts] == ([1, 3] if is_overtaken else [1])
 
 
-@pytest.mark.skipif(not hasattr(orm.InstanceEvents, "_sa_event_merge_wo_load"), reason="needs a later SQLAlchemy")
 @pytest.mark.parametrize("locks_first", [False, True])
 def test_an_object_that_is_merged_into_another_session_is_read_again(engine, session, post, locks_first):
     with orm.Session(engine) as first:
@@ -593,8 +592,6 @@ def test_an_async_session(engine, session, post, is_scoped, locks_first):
 
 
 def test_sqlmodel(engine):
-    if sa.__version__.startswith("1."):
-        pytest.skip("SQLModel needs SQLAlchemy 2")
     sqlmodel = needed("sqlmodel")
 
     class Hero(sqlmodel.SQLModel, table=True):

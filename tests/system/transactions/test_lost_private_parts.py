@@ -48,8 +48,7 @@ with orm.Session(engine) as session:
 @pytest.mark.sampled
 @pytest.mark.parametrize("part", ["_for_update_arg", "_sa_event_merge_wo_load", "_with_options", "invoked_statement"])
 def test_without_a_part_of_sqlalchemy_no_row_is_cached(part, tmp_path):
-    if needed("sqlalchemy").__version__.startswith("1."):
-        pytest.skip("that series has ended")
+    needed("sqlalchemy")
     output, log = without(part, "sqlalchemy", SHOP + LOCK_AND_FILTER, tmp_path, f"{part}_renamed")
     assert output == "110 [1] 0"
     assert warns_once(log, "SQLAlchemy", part)

@@ -7,7 +7,7 @@ from contextlib import nullcontext, suppress
 
 import pytest
 
-from crdtcache import MISSING, ConfigError, Node
+from crdtcache import MISSING, Node
 from crdtcache.loading.transactions import changed_copies
 from crdtcache.testing import FakeClock
 from tests.extras import needed
@@ -16,7 +16,7 @@ from tests.system.transactions.test_deferred import status
 sa, orm = needed("sqlalchemy"), needed("sqlalchemy.orm")
 
 
-Base = orm.declarative_base()  # as SQLAlchemy 1.4 has it too
+Base = orm.declarative_base()
 
 
 class Item(Base):
@@ -28,7 +28,7 @@ class Item(Base):
 @pytest.fixture
 def sessions(tmp_path):
     needed("crdtcache.contrib.sqlalchemy").follow_sessions()
-    engine = sa.create_engine(f"sqlite:///{tmp_path}/shop.db", future=True)
+    engine = sa.create_engine(f"sqlite:///{tmp_path}/shop.db")
     Base.metadata.create_all(engine)
     sessions = orm.sessionmaker(engine)
     with sessions.begin() as session:
@@ -220,12 +220,6 @@ def test_a_stale_result_hides_no_failed_flush_of_the_caller(sessions, is_own):
         assert load() == "old"
 
 
-def test_an_older_release_gets_an_error_that_names_the_minimum(monkeypatch):
-    monkeypatch.setattr(sa, "__version__", "1.4.9")
-    with pytest.raises(ConfigError, match=r"needs SQLAlchemy 1\.4\.36 or later"):
-        needed("crdtcache.contrib.sqlalchemy")._follow_transactions()
-
-
 def create(session, item):
     session.add(item)
     session.commit()
@@ -299,7 +293,7 @@ def client_of(kind, cache, query):
 
     if kind == "flask":
         app = needed("flask").Flask(__name__)
-        app.get("/")(lambda: {"prices": view()})  # Flask 2.1 takes no list
+        app.get("/")(lambda: {"prices": view()})
         return app.test_client()
     app = needed("fastapi").FastAPI()
     app.get("/")(async_view if kind == "async" else view)

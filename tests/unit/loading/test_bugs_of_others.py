@@ -922,7 +922,6 @@ def test_members_of_enums_are_arguments(node):
         SMALL = 1
         LARGE = 2
 
-        @(enum.nonmember if sys.version_info[:2] == (3, 13) else lambda method: method)  # as docs/platforms.md says
         @node.cached
         def price(self):
             return f"price of {self.name}"

@@ -930,7 +930,7 @@ def test_a_time_limit_that_strikes_anywhere_leaves_no_load_behind(node, monkeypa
 
 
 def test_the_class_of_a_class_method_is_never_guessed(node):
-    """From Python 3.13 on, `Rates.get.invalidate("EUR")` does not know its class. It deleted another key."""
+    """`Rates.get.invalidate("EUR")` does not know its class. It deleted another key."""
 
     class Rates:
         @classmethod

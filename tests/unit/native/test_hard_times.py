@@ -175,23 +175,6 @@ def test_a_snapshot_outlives_its_table():
     assert list(keys) == list(range(1, 600))
 
 
-def test_a_collection_that_empties_the_table_in_the_middle_of_a_lookup():
-    """Up to Python 3.11, a new tuple may start the collector, and with it any finalizer."""
-    table, value = filled(0), b"v" * 600
-    thresholds = gc.get_threshold()
-    gc.callbacks.append(lambda *_: table.replace("k", None, None))
-    gc.set_threshold(1)
-    try:
-        found = []
-        for _ in range(3_000):  # more than the tuples that Python has in store
-            table.replace("k", live_entry(5, 7, 0, Packed(value)), None)
-            found.append(table.visible("k"))
-    finally:
-        gc.set_threshold(*thresholds)
-        gc.callbacks.pop()
-    assert {entry[7] for entry in found if entry is not None} <= {value}
-
-
 def test_ctrl_c_at_any_moment_leaves_the_table_whole():
     table, rng = filled(0), random.Random(1)
     former = signal.signal(signal.SIGVTALRM, signal.default_int_handler)

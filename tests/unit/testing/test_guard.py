@@ -10,7 +10,6 @@ from crdtcache import Node
 from tests.unit import conftest
 
 
-@pytest.mark.skipif(sys.gettrace() is not None, reason="under coverage, the guard has no audit hook")
 @pytest.mark.parametrize(
     ("what", "deed"),
     [

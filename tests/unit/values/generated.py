@@ -3,8 +3,6 @@
 import random
 from dataclasses import dataclass, replace
 
-import pydantic
-
 FAMILIES = ("dataclass", "attrs", "model", "pydantic dataclass", "named tuple")
 
 _HEAD = """\
@@ -101,8 +99,6 @@ class Module:
 
     def source(self) -> str:
         options, generic = f"slots={self.has_slots}, frozen={self.is_frozen}", "typing.Generic[T]," * self.is_generic
-        if self.family == "pydantic dataclass" and pydantic.VERSION == "2.0":  # it cannot construct one with slots
-            options = f"frozen={self.is_frozen}"
         extra = "allow" if self.allows_extra else "ignore"
         head = {
             "dataclass": f"@dataclasses.dataclass({options})\nclass Item({generic}):",
@@ -122,7 +118,6 @@ class Module:
         body += ["@functools.cached_property" if can_cache else "@property", "def derived(self): return self.kind.name"]
         given = [f"{field.name}={field.value}" for field in fields if field.is_given]
         given += ["more=1"] * (self.family == "model" and self.allows_extra)
-        # Before Python 3.11.9, `Item[int](...)` fails for a frozen dataclass with slots.
-        kind = "Item[int]" if self.is_generic and not (self.has_slots and self.is_frozen) else "Item"
+        kind = "Item[int]" if self.is_generic else "Item"
         make = f"def make(kind: Kind = Kind.A) -> {kind}: return {kind}(kind=kind, {', '.join(given)})"
         return "\n".join([_HEAD, self.enum, head, *(f" {line}" for line in body), make])

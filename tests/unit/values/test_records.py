@@ -3,7 +3,6 @@
 import dataclasses
 import enum
 import functools
-import sys
 from typing import Any, NamedTuple, TypeVar
 
 import attrs
@@ -388,7 +387,6 @@ def test_a_subclass_of_a_named_tuple_keeps_its_own_attributes(each_encoder):
     assert decode(encode(place)).label == "home"
 
 
-@pytest.mark.skipif(sys.version_info >= (3, 14), reason="pydantic 1 does not run there")
 def test_the_error_for_a_model_of_pydantic_1_names_the_minimum(cache):
     model = pytest.importorskip("pydantic.v1").create_model("Old", number=1)
     with pytest.raises(ConfigError, match=r"needs pydantic 2\.0"):

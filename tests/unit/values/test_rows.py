@@ -6,6 +6,7 @@ import enum
 import pytest
 
 from crdtcache import register
+from crdtcache.core.entry import Packed
 from crdtcache.errors import EncodeError, ValueTooLarge
 from crdtcache.node import Node
 from crdtcache.values.format import decode, encode, encode_tree
@@ -14,7 +15,7 @@ from tests.extras import needed
 sa, orm, mutable = needed("sqlalchemy"), needed("sqlalchemy.orm"), needed("sqlalchemy.ext.mutable")
 
 
-Base = orm.declarative_base()  # as SQLAlchemy 1.4 has it too
+Base = orm.declarative_base()
 
 
 class Role(enum.Enum):
@@ -48,23 +49,25 @@ class Note:
     text: str
 
 
-RECORDS = [Note]
-if not sa.__version__.startswith("1."):
-    sqlmodel = needed("sqlmodel")
+sqlmodel = needed("sqlmodel")
 
-    class Modern(orm.DeclarativeBase):
-        metadata = Base.metadata
 
-    class Memo(orm.MappedAsDataclass, Modern):
-        __tablename__ = "memo"
-        id: orm.Mapped[int] = orm.mapped_column(primary_key=True)
-        text: orm.Mapped[str]
+class Modern(orm.DeclarativeBase):
+    metadata = Base.metadata
 
-    class Product(sqlmodel.SQLModel, table=True):
-        id: int | None = sqlmodel.Field(default=None, primary_key=True)
-        text: str
 
-    RECORDS += [Memo, Product]
+class Memo(orm.MappedAsDataclass, Modern):
+    __tablename__ = "memo"
+    id: orm.Mapped[int] = orm.mapped_column(primary_key=True)
+    text: orm.Mapped[str]
+
+
+class Product(sqlmodel.SQLModel, table=True):
+    id: int | None = sqlmodel.Field(default=None, primary_key=True)
+    text: str
+
+
+RECORDS = [Note, Memo, Product]
 
 
 @pytest.fixture
@@ -96,12 +99,10 @@ def test_rows_and_mappings(session):
     assert again(session.execute(sa.select(Team, Note).join(Note, Note.id == Team.id)).one()).Team.title == "red"
 
 
-def test_a_row_of_a_connection_keeps_its_class(session):
-    """That of SQLAlchemy 1.4 is a `LegacyRow`, which also allows `row["a"]`."""
+def test_a_stored_legacy_row_opens_as_a_row(session):
     row = session.connection().execute(sa.text("select 1 as a")).one()
-    assert (type(again(row)), again(row).a) == (type(row), 1)
-    if type(row) is not sa.engine.Row:
-        assert (again(row)["a"], dict(again(row)), "a" in again(row)) == (1, {"a": 1}, "a" in row)
+    found = decode(Packed(b"\x02\x93\xb8lib:sqlalchemy.LegacyRow\x92\x91\xa1a\x91\x01\xc7\x00\x04"))
+    assert (type(found), found, found.a) == (type(row), (1,), 1)
 
 
 def test_an_object_comes_back_detached_with_its_loaded_relationships(session):
@@ -141,7 +142,6 @@ def test_mapped_dataclasses_and_sqlmodel_tables_in_annotations(session, kind):
     assert plain(first) == plain(second)
 
 
-@pytest.mark.skipif(len(RECORDS) == 1, reason="SQLModel needs SQLAlchemy 2")
 def test_an_object_without_a_row_stays_transient():
     found = again(Product(text="new"))
     assert (sa.inspect(found).transient, found.model_dump(exclude_unset=True)) == (True, {"text": "new"})
