@@ -40,8 +40,6 @@ def imported(tmp_path, monkeypatch):
 
 @pytest.fixture(params=["future", "deferred"])
 def program(request, imported):
-    if request.param == "deferred" and sys.version_info < (3, 14):
-        pytest.skip("annotations are deferred from Python 3.14 on")
     first = "from __future__ import annotations" if request.param == "future" else ""
     return lambda text, **variables: imported(first + HEAD + textwrap.dedent(text), cache=Node(), **variables)
 
