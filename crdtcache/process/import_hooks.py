@@ -60,10 +60,15 @@ class _FollowingLoader:
         self._follow()
 
 
+def imported(name: str) -> Any:
+    """The module `name`, or None if the program has not imported it. Waits for a thread that is still importing it."""
+    return importlib.import_module(name) if sys.modules.get(name) is not None else None
+
+
 def when_imported(name: str, follow: Callable[[], object]) -> None:
     """Call `follow` as soon as the program has imported the module `name`, which may be now."""
     finder = _FollowingFinder(name, follow)
-    if sys.modules.get(name) is not None:
+    if imported(name) is not None:
         finder.follow()
     else:
         sys.meta_path.insert(0, finder)

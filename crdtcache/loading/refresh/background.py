@@ -20,6 +20,7 @@ lazy import trio
 from crdtcache.loading.refresh import caller_state
 from crdtcache.loading.runs import NamedWait, NeedsCaller, Steps
 from crdtcache.process.event_loops import event_loop
+from crdtcache.process.import_hooks import imported
 from crdtcache.process.steps import await_, block
 from crdtcache.process.wait import Waiters
 
@@ -181,7 +182,7 @@ def _in_task(
     refresh: Refresh, steps: Steps, state: AbstractContextManager[None]
 ) -> Callable[[], Coroutine[Any, Any, None]]:
     async def work() -> None:
-        asgiref = sys.modules.get("asgiref.sync") if "django.db" in sys.modules and event_loop() == "asyncio" else None
+        asgiref = imported("asgiref.sync") if "django.db" in sys.modules and event_loop() == "asyncio" else None
         with _reporting(refresh), state:
             # The refresh's `sync_to_async` calls get their own thread, and so their own connection.
             async with asgiref.ThreadSensitiveContext() if asgiref else nullcontext():

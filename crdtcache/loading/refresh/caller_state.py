@@ -15,6 +15,7 @@ from typing import Any, Final
 
 from crdtcache.loading.runs import inside
 from crdtcache.loading.transactions.tracking import entered
+from crdtcache.process.import_hooks import imported
 
 _OF_THE_REQUEST: Final = {"thread_sensitive_context", "deadlock_context"}
 
@@ -63,11 +64,11 @@ def _of_django() -> Iterator[AbstractContextManager[object]]:
     if not getattr(getattr(sys.modules.get("django.conf"), "settings", None), "configured", False):
         return
     is_set_up = getattr(getattr(sys.modules.get("django.apps"), "apps", None), "ready", False)
-    if is_set_up and (translation := sys.modules.get("django.utils.translation")):
+    if is_set_up and (translation := imported("django.utils.translation")):
         yield translation.override(translation.get_language())
-    if timezone := sys.modules.get("django.utils.timezone"):
+    if timezone := imported("django.utils.timezone"):
         yield timezone.override(timezone.get_current_timezone())
-    if urls := sys.modules.get("django.urls"):
+    if urls := imported("django.urls"):
         yield _with_urls(urls, urls.get_urlconf(), urls.get_script_prefix())
 
 
@@ -83,7 +84,7 @@ def _with_urls(urls: ModuleType, urlconf: object, prefix: str) -> Iterator[None]
 
 def _flask_globals() -> dict[str, object]:
     """The attributes of Flask's `g`, except resources with a `close` method, which each context opens for itself."""
-    flask = sys.modules.get("flask")
+    flask = imported("flask")
     if flask is None or not flask.has_app_context():
         return {}
     return {name: value for name in flask.g if not hasattr(type(value := flask.g.get(name)), "close")}
@@ -94,7 +95,7 @@ def _of_flask() -> Iterator[AbstractContextManager[object]]:
 
     Flask-SQLAlchemy opens a separate session for that context, and closes it when the context ends.
     """
-    flask, babel = sys.modules.get("flask"), sys.modules.get("flask_babel")
+    flask, babel = imported("flask"), imported("flask_babel")
     if flask is None or not flask.has_app_context():
         return
     if babel is not None and "babel" in flask.current_app.extensions:

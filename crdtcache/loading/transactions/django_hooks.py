@@ -9,6 +9,7 @@ The atomic blocks of Django's `TestCase` do not count. A test sees the cache beh
 """
 
 import functools
+import importlib
 import sys
 from collections.abc import Callable
 from typing import Any, Final
@@ -128,7 +129,7 @@ def _connected(connection: Any, **_: object) -> None:
 
 @functools.cache
 def _listen() -> None:
-    sys.modules["django.db.backends.signals"].connection_created.connect(_connected)
+    importlib.import_module("django.db.backends.signals").connection_created.connect(_connected)
 
 
 def follow_django(_arguments: object = ()) -> None:
@@ -139,8 +140,6 @@ def follow_django(_arguments: object = ()) -> None:
     connections = getattr(sys.modules.get("django.db"), "connections", None)
     if connections is None:
         return
-    if "django.db.backends.signals" not in sys.modules:
-        __import__("django.db.backends.signals")
     _listen()
     if "settings" in vars(connections):  # otherwise there is no connection, and Django may not be configured yet
         for connection in connections.all(initialized_only=True):
