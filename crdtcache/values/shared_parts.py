@@ -12,7 +12,10 @@ from typing import Any, Final, cast
 from crdtcache.values.libraries import is_mapped
 from crdtcache.values.records import is_record
 
-_CONTAINERS: Final = (dict, list, tuple, set, frozenset, Counter, OrderedDict, defaultdict, deque, SimpleNamespace)
+_CONTAINERS: Final = (
+    *(dict, frozendict, list, tuple, set, frozenset),
+    *(Counter, OrderedDict, defaultdict, deque, SimpleNamespace),
+)
 
 
 @functools.lru_cache(maxsize=512)

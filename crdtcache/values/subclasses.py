@@ -41,7 +41,7 @@ _SCALARS: Final[dict[type, Callable[[Any], object]]] = {
     timedelta: lambda span: timedelta(span.days, span.seconds, span.microseconds),
     uuid.UUID: lambda identity: uuid.UUID(int=identity.int),
 }
-_CONTAINERS: Final = (dict, list, set, frozenset)
+_CONTAINERS: Final = (dict, frozendict, list, set, frozenset)
 _READS: Final = ("__getattr__", "__getitem__", "__missing__", "__iter__", "__len__", "__eq__", "get", "items", "values")
 
 

@@ -1,49 +1,29 @@
 """The classes that annotations name, resolved hint by hint.
 
 A name in a hint may be undefined when a decorator runs. It may be defined further down in its module, be local to a
-function, or be imported for type checkers only. Such a name hides no other class, not even one in the same hint:
-`dict[Unknown, Order]` still names `Order`. `Hints` remembers the undefined names, and looks for them again when an
-object of an unregistered class is written or read.
+function, or be imported lazily or for type checkers only. Such a name hides no other class, not even one in the same
+hint: `dict[Unknown, Order]` still names `Order`. `Hints` remembers the undefined names, and looks for them again when
+an object of an unregistered class is written or read.
 """
 
 import ast
 import functools
 import inspect
+import re
 import sys
 import typing
 from collections import ChainMap
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Any, Final
-lazy import annotationlib
 
+from crdtcache.values.annotations import Names, Written, evaluated, would_import, written
 from crdtcache.values.class_names import parametrized
 from crdtcache.values.pydantic_models import described_fields
 
 _MOST_UNDEFINED: Final = 10_000
-
-
-def signature(function: Callable[..., object]) -> inspect.Signature:
-    """The signature of `function`, without evaluating its annotations.
-
-    From Python 3.14 on, a plain `inspect.signature` evaluates them, and raises for a name that is not defined yet.
-    """
-    return inspect.signature(function, annotation_format=annotationlib.Format.STRING)
-    return inspect.signature(function)
-
-
-def _annotations(owner: Any) -> list[object]:
-    """The annotations of a function or of one class, as objects or as text."""
-    # From Python 3.14 on, this evaluates the annotations, which may raise. The more tolerant formats below then apply.
-    with suppress(Exception):
-        return list(inspect.get_annotations(owner).values())
-    found: list[object] = []
-    # Try both formats: only FORWARDREF finds local classes, and only STRING keeps the whole text of a hint that
-    # cannot be evaluated.
-    for form in (annotationlib.Format.FORWARDREF, annotationlib.Format.STRING):
-        with suppress(Exception):
-            found += annotationlib.get_annotations(owner, format=form).values()
-    return found
+_DOTTED: Final = re.compile(r"\w[\w.]*")
+_OBJECT: Final = re.compile(r"<\w+ .*? at 0x\w+>")  # how the text of an annotation shows a lambda
 
 
 class Hints:
@@ -65,10 +45,13 @@ class Hints:
             return [function]
         if not inspect.isroutine(function):
             function = inspect.unwrap(type(function).__call__)
-        variables, hints = getattr(function, "__globals__", {}), _annotations(function)
-        if any("Self" in str(hint) for hint in hints):
+        variables = getattr(function, "__globals__", {})
+        found = written(getattr(function, "__annotate__", None))
+        hints = [] if found else evaluated(function)
+        if any("Self" in str(hint) for hint in (found.texts if found else hints)):
             hints += function.__qualname__.split(".")[-2:-1]
-        return [kind for hint in hints for kind in self._in_hint(hint, variables, {}, [])]
+        kinds = [kind for hint in hints for kind in self._in_hint(hint, variables, {}, [])]
+        return [*self._in_written(found, []), *kinds] if found else kinds
 
     def of_fields(self, kind: type) -> list[type]:
         """The classes that the fields of `kind` name."""
@@ -94,17 +77,24 @@ class Hints:
     def _in_fields(self, kind: type, described: list[object], seen: list[object]) -> Iterator[type]:
         for base in kind.__mro__[:-1]:
             variables = getattr(sys.modules.get(base.__module__), "__dict__", {})
-            for hint in described or _annotations(base):
-                yield from self._in_hint(hint, variables, vars(base), seen)
+            if not described and (found := written(getattr(base, "__annotate__", None))):
+                yield from self._in_written(found, seen)
+                continue
+            # In a quoted hint, a name of the module hides one of the class, as it does for `typing`.
+            inner = {name: value for name, value in vars(base).items() if name not in variables}
+            for hint in described or evaluated(base):
+                yield from self._in_hint(hint, variables, inner, seen)
             if described:
                 return
 
-    def _in_hint(
-        self, hint: Any, variables: dict[str, Any], inner: Mapping[str, Any], seen: list[object]
-    ) -> Iterator[type]:
+    def _in_written(self, found: Written, seen: list[object]) -> Iterator[type]:
+        for text in found.texts:
+            yield from self._in_hint(_OBJECT.sub("None", text), found.variables, found.local, seen)
+
+    def _in_hint(self, hint: Any, variables: dict[str, Any], inner: Names, seen: list[object]) -> Iterator[type]:
         """The classes that one type hint names.
 
-        Names are looked up in the module's `variables` and the class's `inner` ones. `seen` stops recursive aliases.
+        Names are looked up in the `inner` variables, and then in the module's. `seen` stops recursive aliases.
         """
         if isinstance(hint, typing.ForwardRef):
             hint = hint.__forward_arg__
@@ -126,26 +116,31 @@ class Hints:
             yield hint
         elif type(hint).__module__ in ("typing", "typing_extensions"):
             # The hint may be a `type` alias, a NewType or a TypeVar. Search the type that it stands for or is bound to.
-            for name in ("__value__", "__supertype__", "__bound__"):
-                with suppress(Exception):  # `__value__` and `__bound__` are evaluated lazily, and may fail
-                    parts.append(getattr(hint, name))
+            for name in ("value", "supertype", "bound"):
+                with suppress(Exception):  # the value and the bound are evaluated lazily, and may fail
+                    if found := written(getattr(hint, f"evaluate_{name}", None), is_single=True):
+                        yield from self._in_written(found, seen)
+                    else:
+                        parts.append(getattr(hint, f"__{name}__"))
         for part in parts:
             yield from self._in_hint(part, variables, inner, seen)
 
-    def _evaluated(self, node: ast.expr, variables: dict[str, Any], inner: Mapping[str, Any]) -> Iterator[object]:
+    def _evaluated(self, node: ast.expr, variables: dict[str, Any], inner: Names) -> Iterator[object]:
         """Evaluate an annotation. If that fails, evaluate its parts, so that `dict[Unknown, Order]` yields `Order`."""
         text = ast.unparse(node)
-        try:
-            value = eval(text, variables, ChainMap(variables, dict(inner)))  # noqa: S307 - as `typing` does with hints
-        except Exception:  # noqa: BLE001 - an annotation may hold anything
-            if isinstance(node, ast.Name | ast.Attribute):
-                self._remember(text, variables)
-                return
+        scope = ChainMap(inner, variables)
+        value: list[object] = []
+        if not any(would_import(name, scope) for name in _DOTTED.findall(text)):
+            with suppress(Exception):  # an annotation may hold anything
+                value.append(eval(text, variables, inner))  # noqa: S307 - as `typing` does with hints
+        if value:
+            yield from value
+        elif isinstance(node, ast.Name | ast.Attribute):
+            self._remember(text, variables)
+        else:
             for part in ast.iter_child_nodes(node):
                 if isinstance(part, ast.expr):
                     yield from self._evaluated(part, variables, inner)
-        else:
-            yield value
 
     def _remember(self, name: str, variables: dict[str, Any]) -> None:
         if len(self._undefined) < _MOST_UNDEFINED:

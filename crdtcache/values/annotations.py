@@ -1,0 +1,113 @@
+"""Reads annotations without running a `lazy import` that they name. Even `annotationlib.Format.STRING` runs it.
+
+A program uses such an import to break a circle of modules. If a decorator ran it, the other module would run too early.
+"""
+
+import functools
+import inspect
+import sys
+from annotationlib import Format, call_annotate_function, call_evaluate_function, get_annotations
+from collections import ChainMap
+from collections.abc import Callable, MutableMapping
+from contextlib import suppress
+from types import FunctionType, LazyImportType, MethodType, ModuleType
+from typing import Any, Final, NamedTuple
+
+type Names = MutableMapping[str, Any]
+
+_ABSENT: Final = object()
+
+
+class Written(NamedTuple):
+    """Annotations as text, with the variables of their module, and those of the class and functions around them."""
+
+    texts: list[str]
+    variables: dict[str, Any]
+    local: Names
+
+
+def signature(function: Callable[..., object]) -> inspect.Signature:
+    """The signature of `function`, with its annotations as text."""
+    return inspect.signature(_stand_in(function), annotation_format=Format.STRING)
+
+
+def _stand_in(function: Any) -> Any:
+    """A callable with the signature of `function`, whose annotations cannot reach the variables of their module."""
+    function = inspect.unwrap(function, stop=lambda each: hasattr(each, "__signature__") or type(each) is MethodType)
+    if getattr(function, "__signature__", None) is not None:
+        return function
+    if isinstance(function, MethodType):
+        return MethodType(_stand_in(function.__func__), function.__self__)
+    if isinstance(function, functools.partial):
+        return functools.partial(_stand_in(function.func), *function.args, **function.keywords)
+    if isinstance(function, FunctionType) and (annotate := _deferred(function.__annotate__)):
+        twin = _without_globals(function)
+        twin.__annotate__ = annotate
+        return twin
+    if callable(function) and isinstance(call := type(function).__call__, FunctionType):
+        return MethodType(_stand_in(call), function)
+    return function
+
+
+def _without_globals(function: FunctionType) -> FunctionType:
+    twin = FunctionType(function.__code__, {}, None, function.__defaults__, function.__closure__)
+    twin.__kwdefaults__ = function.__kwdefaults__
+    vars(twin).update(vars(function))
+    return twin
+
+
+def _deferred(evaluate: object) -> FunctionType | None:
+    """A copy of `evaluate` without globals, if the compiler has made it for annotations, an alias or a bound.
+
+    Libraries write such functions by hand, as for a `TypedDict`. Those need their globals.
+    """
+    if isinstance(evaluate, FunctionType):
+        twin = _without_globals(evaluate)
+        with suppress(Exception):
+            try:
+                twin(Format.STRING)
+            except NotImplementedError:  # the compiler's functions know only `Format.VALUE`
+                return twin
+    return None
+
+
+def written(evaluate: Any, *, is_single: bool = False) -> Written | None:
+    """The text behind an `__annotate__`, or a single one such as `evaluate_value`. None if that is not deferred."""
+    if (twin := _deferred(evaluate)) is None:
+        return None
+    cells = {}
+    for name, cell in zip(twin.__code__.co_freevars, twin.__closure__ or (), strict=True):
+        with suppress(ValueError):  # the variable is not assigned yet
+            cells[name] = cell.cell_contents
+    if is_single:
+        texts = [call_evaluate_function(twin, Format.STRING)]
+    else:
+        texts = [*call_annotate_function(twin, Format.STRING).values()]
+    return Written(texts, evaluate.__globals__, ChainMap(cells.get("__classdict__", {}), cells))
+
+
+def evaluated(owner: Any) -> list[object]:
+    """The annotations of a function or a class for which there is nothing `written`, as objects or as text."""
+    with suppress(Exception):
+        return [*get_annotations(owner, format=Format.FORWARDREF).values()]
+    return []
+
+
+def would_import(dotted: str, scope: Names) -> bool:
+    """Whether evaluating a name such as `models.Order` may run a `lazy import`, or the `__getattr__` of a module."""
+    first, *attributes = dotted.split(".")
+    found = _peek(scope.get(first))
+    for name in attributes:
+        if issubclass(type(found), ModuleType):
+            found = _peek(vars(found).get(name, _ABSENT))
+    return found is _ABSENT
+
+
+def _peek(value: object) -> object:
+    """`value` itself, or the target of a lazy import if the program has loaded that in another way. Else `_ABSENT`."""
+    if type(value) is not LazyImportType:
+        return value
+    target = repr(value).split("'")[1]  # no attribute has it
+    module, _, name = target.rpartition(".")
+    found = sys.modules.get(target) or getattr(sys.modules.get(module), "__dict__", {}).get(name, _ABSENT)
+    return _ABSENT if type(found) is LazyImportType else found

@@ -1,0 +1,47 @@
+"""Names the objects that `sentinel` makes, the same in every process. Two of them may have one `__name__`."""
+
+import functools
+import sys
+from typing import Any, Final
+
+from crdtcache.errors import EncodeError
+from crdtcache.values.object_graphs import is_for_key
+
+# For each name in keys, the first sentinel that has had it without being a variable of its module.
+_first: Final[dict[str, object]] = {}
+
+
+def sentinel_name(marker: Any) -> str:
+    """The name of `marker` in keys. Raises `EncodeError` if that name has stood for another sentinel."""
+    if place := _place(marker):
+        return place
+    name = f"{marker.__module__}:<{marker.__name__}>"
+    if _first.setdefault(name, marker) is not marker:
+        raise EncodeError(f"another sentinel is named {marker.__name__} too; assign each to a variable of its module")
+    return name
+
+
+def write_sentinel(marker: Any) -> str:
+    """The stored form of `marker`. Only a key may hold a sentinel that a reader could not find."""
+    if not (is_for_key() or _place(marker)):
+        raise EncodeError(f"the sentinel {marker.__name__} is no variable of its module, so no reader could find it")
+    return sentinel_name(marker)
+
+
+def read_sentinel(place: str) -> Any:
+    """The sentinel that `write_sentinel` has named. No module is imported."""
+    module, _, variable = place.partition(":")
+    if type(found := _variables(module).get(variable)) is not sentinel:
+        raise LookupError(f"this process has no sentinel {place}")
+    return found
+
+
+@functools.lru_cache(maxsize=512)
+def _place(marker: Any) -> str:
+    """The module of `marker` and its first variable that holds it, as in "shop:ANY"; "" if there is none."""
+    module = "__main__" if marker.__module__ == "__mp_main__" else marker.__module__  # in a child of `multiprocessing`
+    return next((f"{module}:{name}" for name, value in _variables(module).copy().items() if value is marker), "")
+
+
+def _variables(module: str) -> dict[str, object]:
+    return getattr(sys.modules.get(module), "__dict__", {})
