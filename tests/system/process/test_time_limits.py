@@ -37,10 +37,12 @@ def strike(call, at):
     places = itertools.count()
     stacks = []
 
-    def profile(frame, event, _):
+    def profile(frame, event, function):
         # The closing of a generator also counts as a call, but runs no handler.
         is_entry = event == "call" and not frame.f_code.co_flags & inspect.CO_GENERATOR
-        if (is_entry or event == "c_return") and next(places) == at:
+        # Python runs none between `__enter__` and the body of a `with`.
+        is_return = event == "c_return" and function.__name__ != "__enter__"
+        if (is_entry or is_return) and next(places) == at:
             stacks.append([f"{each.f_code.co_qualname}:{line}" for each, line in traceback.walk_stack(frame)][:8])
             raise Limit
 

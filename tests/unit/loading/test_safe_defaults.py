@@ -190,8 +190,10 @@ def of_http(status):
     ],
 )
 @pytest.mark.parametrize("way", ["cached", "get_or_set", "namespace"])
-def test_a_stale_result_covers_only_an_outage(make, is_outage, way):
+def test_a_stale_result_covers_only_an_outage(make, is_outage, way, request):
     clock, error, errors = FakeClock(), make(), []
+    if isinstance(error, urllib.error.HTTPError):
+        request.addfinalizer(error.close)
     cache = Node(clock=clock)
 
     def load(*_):
