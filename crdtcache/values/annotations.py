@@ -46,6 +46,8 @@ def _stand_in(function: Any) -> Any:
         return twin
     if callable(function) and isinstance(call := type(function).__call__, FunctionType):
         return MethodType(_stand_in(call), function)
+    if isinstance(function, type) and isinstance(init := vars(function).get("__init__"), FunctionType):
+        return function if "__new__" in vars(function) else MethodType(_stand_in(init), function)
     return function
 
 
