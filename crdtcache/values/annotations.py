@@ -41,9 +41,9 @@ def _stand_in(function: Any) -> Any:
     if isinstance(function, functools.partial):
         return functools.partial(_stand_in(function.func), *function.args, **function.keywords)
     if isinstance(function, FunctionType) and (annotate := _deferred(function.__annotate__)):
-        twin = _without_globals(function)
-        twin.__annotate__ = annotate
-        return twin
+        copy = _without_globals(function)
+        copy.__annotate__ = annotate
+        return copy
     if callable(function) and isinstance(call := type(function).__call__, FunctionType):
         return MethodType(_stand_in(call), function)
     if isinstance(function, type) and isinstance(init := vars(function).get("__init__"), FunctionType):
@@ -52,10 +52,10 @@ def _stand_in(function: Any) -> Any:
 
 
 def _without_globals(function: FunctionType) -> FunctionType:
-    twin = FunctionType(function.__code__, {}, None, function.__defaults__, function.__closure__)
-    twin.__kwdefaults__ = function.__kwdefaults__
-    vars(twin).update(vars(function))
-    return twin
+    copy = FunctionType(function.__code__, {}, None, function.__defaults__, function.__closure__)
+    copy.__kwdefaults__ = function.__kwdefaults__
+    vars(copy).update(vars(function))
+    return copy
 
 
 def _deferred(evaluate: object) -> FunctionType | None:
@@ -64,27 +64,27 @@ def _deferred(evaluate: object) -> FunctionType | None:
     Libraries write such functions by hand, as for a `TypedDict`. Those need their globals.
     """
     if isinstance(evaluate, FunctionType):
-        twin = _without_globals(evaluate)
+        copy = _without_globals(evaluate)
         with suppress(Exception):
             try:
-                twin(Format.STRING)
+                copy(Format.STRING)
             except NotImplementedError:  # the compiler's functions know only `Format.VALUE`
-                return twin
+                return copy
     return None
 
 
 def written(evaluate: Any, *, is_single: bool = False) -> Written | None:
     """The text behind an `__annotate__`, or a single one such as `evaluate_value`. None if that is not deferred."""
-    if (twin := _deferred(evaluate)) is None:
+    if (copy := _deferred(evaluate)) is None:
         return None
     cells = {}
-    for name, cell in zip(twin.__code__.co_freevars, twin.__closure__ or (), strict=True):
+    for name, cell in zip(copy.__code__.co_freevars, copy.__closure__ or (), strict=True):
         with suppress(ValueError):  # the variable is not assigned yet
             cells[name] = cell.cell_contents
     if is_single:
-        texts = [call_evaluate_function(twin, Format.STRING)]
+        texts = [call_evaluate_function(copy, Format.STRING)]
     else:
-        texts = [*call_annotate_function(twin, Format.STRING).values()]
+        texts = [*call_annotate_function(copy, Format.STRING).values()]
     return Written(texts, evaluate.__globals__, ChainMap(cells.get("__classdict__", {}), cells))
 
 

@@ -1,4 +1,4 @@
-"""A decorator runs no `lazy import` that an annotation names, and the lazily imported classes are stored all the same."""
+"""A decorator runs no `lazy import` that an annotation names, and such classes are stored all the same."""
 
 import annotationlib
 import importlib
