@@ -3,7 +3,8 @@
 Decision: the key holds `request.user`, although loading it may cost a query. A new password or a deactivation logs a
 user out without changing their session.
 
-Decision: a `Response` of Django REST framework is stored as its data, because its view still has to finalize it.
+Decision: a `Response` of Django REST framework is stored as its bytes. Renderers also read the serializer and the view,
+so its data alone would give a hit other bytes than its miss.
 """
 
 import functools
@@ -18,8 +19,10 @@ from django.contrib.messages import get_messages
 from django.core.cache import caches
 from django.core.exceptions import BadRequest, PermissionDenied, SuspiciousOperation
 from django.http import Http404, HttpRequest, HttpResponse
+from django.http.response import ResponseHeaders
 from django.template.response import SimpleTemplateResponse
 from django.utils import timezone, translation
+from django.utils.functional import LazyObject, SimpleLazyObject
 from django.utils.module_loading import import_string
 
 from crdtcache.contrib.responses.django_hooks import CSRF, MetaReads
@@ -28,12 +31,12 @@ from crdtcache.contrib.responses.known_names import is_credential_header
 from crdtcache.contrib.responses.pages import ASK_EACH_TIME, Page
 from crdtcache.contrib.responses.request_keys import Headers, RequestKey
 from crdtcache.contrib.responses.visits import READS_SESSION, Visit, client_certificate
-from crdtcache.loading.routes.request_reads import reads_of, stop_counting
+from crdtcache.loading.routes.request_reads import reads_of, stop_counting, uncounted_vars
 from crdtcache.loading.routes.side_effects import State
 
 _OF_A_USER: Final = ("pk", "id", "username", "is_active", "is_staff", "is_superuser")
 #: The attributes of a request that tell its visitor.
-_OF_VISITOR: Final = frozenset({"session", "user", "auser", "auth", "state", CSRF})
+_OF_VISITOR: Final = frozenset({"session", "user", "_cached_user", "auser", "auth", "state", CSRF})
 #: The attributes that Django and its own middleware give to a request. The key covers them.
 _OF_A_REQUEST: Final = frozenset(
     {
@@ -48,6 +51,7 @@ _OF_A_RESPONSE: Final = frozenset(
         *("headers", "cookies", "status_code", "closed", "text", "template_name", "context_data", "using"),
         *("_charset", "_container", "_handler_class", "_reason_phrase", "_resource_closers"),
         *("_is_rendered", "_post_render_callbacks", "_request", "data", "exception", "content_type"),
+        *("accepted_renderer", "accepted_media_type", "renderer_context"),
     }
 )
 
@@ -78,18 +82,51 @@ class _DjangoReads(MetaReads):
         added = {name for name in vars(request).keys() - _OF_A_REQUEST if not name.startswith("_")}
         raw = InputReads(request, source="scope", cookies="COOKIES")
         watching_scope = raw.watching_source() if hasattr(request, "scope") else nullcontext()
-        of_given = reads_of(given)
+        of_wrapper = {} if given is request else reads_of(given)
         try:
-            with super().watching(), watching_scope:
+            with self._watching_user(), super().watching(), watching_scope:
                 yield
         finally:
             self.names |= raw.names
-            self.attributes |= raw.attributes | of_given.keys()
+            self.attributes |= raw.attributes | of_wrapper.keys()
             stop_counting(given, request, request.headers)
         if "COOKIES" in self.attributes:
             self.attributes.add("cookies")
         if self.attributes & added:  # a decorator may have taken it from the address, or from the session
             self._note_unknown_entry("")
+
+    @contextmanager
+    def _watching_user(self) -> Iterator[None]:
+        """Count the use of a lazy user, and not its lookup. A context processor gives it to every template."""
+        attributes = uncounted_vars(self._request)
+        user = attributes.get("user")
+        if not issubclass(type(user), LazyObject):  # `isinstance` would load it
+            yield
+            return
+        uses: set[str] = set()
+
+        def use() -> object:
+            uses.add("user")
+            return user
+
+        attributes["user"] = watched = SimpleLazyObject(use)
+        try:
+            yield
+        finally:
+            if attributes.get("user") is watched:
+                attributes["user"] = user
+                self.attributes.discard("user")
+            self.attributes |= uses
+
+
+class _HeadersWithDefaultETag(ResponseHeaders):
+    """The headers of a page whose ETag is the cache's own. It yields to that of Django's `etag` or `condition`."""
+
+    def setdefault(self, key: str, value: str) -> None:
+        if key.lower() == "etag":
+            self[key] = value
+        else:
+            super().setdefault(key, value)
 
 
 class DjangoVisit(Visit):
@@ -106,8 +143,9 @@ class DjangoVisit(Visit):
         self.session_cookie = settings.SESSION_COOKIE_NAME
         meta = request.META
         site = (request.scheme, request.get_host(), caches["default"].make_key(""), str(vars(request).get("urlconf")))
-        version = ascii(vars(self.args[0]).get("version"))
-        target = (request.method, *site, request.path, *_locale(), version)
+        negotiated = (ascii(vars(self.args[0]).get(name)) for name in ("version", "accepted_media_type"))
+        renderer = type(vars(self.args[0]).get("accepted_renderer")).__name__
+        target = (request.method, *site, request.path, *_locale(), *negotiated, renderer)
         visitor: list[object] = [meta.get("REMOTE_USER"), client_certificate(meta)]
         if not rule.ignores_session(self.session_cookie):
             visitor += [self._session(), meta.get(CSRF)]
@@ -159,15 +197,32 @@ class DjangoVisit(Visit):
         self.status = getattr(result, "status_code", 200)
         if not hasattr(result, "status_code"):
             self.obstacle = f"returns a {type(result).__name__}; put cached_view above what makes a response of that"
-        elif isinstance(result, _of_rest_framework("response", "Response")) and not result.is_rendered:
-            data = [result.data, result.template_name, result.content_type]
-            self.page = self._page_of(result, data)._replace(is_rendered=False)
-        elif _is_unrendered(result) and (middleware := _template_middleware(*settings.MIDDLEWARE or ())):
-            self.obstacle = f"returns a TemplateResponse, which {middleware} may still change; return render(...)"
+        elif _is_unrendered(result) and (changer := self._later_changer(result)):
+            self.obstacle = f"returns a {type(result).__name__}, which {changer} may still change"
         elif not result.streaming:
-            self._response = response = result.render() if _is_unrendered(result) else result
+            self._response = response = self._rendered(result) if _is_unrendered(result) else result
             self.status = response.status_code
             self.page = self._page_of(response, response.content)
+
+    def _later_changer(self, response: Any) -> str:
+        """The code that gets the unrendered `response` after the view, and that a stored page would pass by. Or ""."""
+        if isinstance(response, _of_rest_framework("response", "Response")):
+            finalize = getattr(type(self._api_view()), "finalize_response", None)
+            if finalize is not import_string("rest_framework.views.APIView").finalize_response:
+                return "finalize_response"
+        return _template_middleware(*settings.MIDDLEWARE or ())
+
+    def _api_view(self) -> Any:
+        """The view of Django REST framework that serves this request, or None."""
+        return getattr(self.args[0], "parser_context", {}).get("view")
+
+    def _rendered(self, response: Any) -> Any:
+        # The rest of `finalize_response` adds the headers of this request, as of its throttle. It runs on a hit too.
+        if isinstance(response, _of_rest_framework("response", "Response")):
+            response.accepted_renderer = self.args[0].accepted_renderer
+            response.accepted_media_type = self.args[0].accepted_media_type
+            response.renderer_context = self._api_view().get_renderer_context()
+        return response.render()
 
     async def atake(self, result: Any) -> None:
         """As `take`. A template may make queries, so it is rendered in a thread."""
@@ -191,26 +246,12 @@ class DjangoVisit(Visit):
                 for name, value in self.cache_headers():
                     response.headers.setdefault(name, value)
             return response
-        if page.is_rendered:
-            page = page.answering(self.request.META.get("HTTP_IF_NONE_MATCH"))
-            response = HttpResponse(page.body, status=page.status)
-        else:
-            data, template, content_type = page.body
-            kind = import_string("rest_framework.response.Response")
-            response = kind(data, page.status, template, content_type=content_type)
-            response.add_post_render_callback(self._complete)
-        _replace_headers(response, [*page.headers, *self.cache_headers()])
+        kind = _HeadersWithDefaultETag if page.has_default_etag else ResponseHeaders
+        page = page.answering(self.request.META.get("HTTP_IF_NONE_MATCH"))
+        response = HttpResponse(page.body, status=page.status)
+        response.headers = kind([*page.headers, *self.cache_headers()])
         response.headers.setdefault(*ASK_EACH_TIME)
         return response
-
-    def _complete(self, response: Any) -> None:
-        """Give a response that was stored as data its ETag, or make it a 304."""
-        if response.status_code == 200:
-            page = Page(200, _headers_of(response), response.content).completed(self.rule)
-            page = page.answering(self.request.META.get("HTTP_IF_NONE_MATCH"))
-            response.status_code = page.status
-            response.content = page.body
-            _replace_headers(response, page.headers)
 
 
 def _locale() -> tuple[str | None, str]:
@@ -228,7 +269,3 @@ def _template_middleware(*paths: str) -> str:
 
 def _headers_of(response: Any) -> Headers:
     return [(name.lower(), value) for name, value in response.headers.items()]
-
-
-def _replace_headers(response: Any, headers: Headers) -> None:
-    response.headers = type(response.headers)(headers)

@@ -34,6 +34,8 @@ class Page(NamedTuple):
     inputs_digest: str = ""
     #: The shortest `partition_ttl` of the cached results that it shows, or 0.
     partition_ms: int = 0
+    #: Whether the cache has made its ETag, because the route has set none.
+    has_default_etag: bool = False
 
     def header(self, wanted: str) -> str:
         """All values of one header."""
@@ -81,7 +83,7 @@ class Page(NamedTuple):
             # One line, because middleware that adds a name reads only the first.
             headers = [header for header in headers if header[0] != "vary"]
             headers.append(("vary", ", ".join(sorted({*rule.announced, *self.varies_by()}))))
-        return self._replace(headers=headers)
+        return self._replace(headers=headers, has_default_etag=not self.header("etag"))
 
     def answering(self, if_none_match: str | None) -> Page:
         """This page, or a 304 if the client has it."""

@@ -222,11 +222,101 @@ def test_a_hit_skips_no_check_of_a_class_or_of_rest_framework():
     url = routed(api(page(lambda request, n: Response(Users(User.objects.order_by("pk"), many=True).data))))
     miss, hit = ada.get(url), ada.get(url)
     assert hit["Cache-Status"] == "crdtcache; hit", warnings
-    assert hit.json() == hit.data == miss.json() == [{"username": each, "is_staff": False} for each in ("ada", "bob")]
+    assert hit.json() == miss.json() == [{"username": each, "is_staff": False} for each in ("ada", "bob")]
     assert hit["Content-Type"] == "application/json"
 
     url = routed(api(cached_view(cache, ignore=["Cookie"])(function)))
     assert [shown(ada, url)[0], shown(bob, url)[0]] == ["Grace of acme", "Bob of acme"]
+    """
+    script(SITE + code)
+
+
+def test_a_hit_of_rest_framework_has_the_bytes_and_headers_of_its_miss():
+    needed("rest_framework")
+    code = """
+    from rest_framework.renderers import BaseRenderer, JSONRenderer
+    from rest_framework.response import Response
+    from rest_framework.views import APIView
+
+    class Titled(BaseRenderer):
+        media_type, format = "text/csv", "csv"
+        def render(self, data, _, context):
+            return f"{context['view'].title},{data.unit}"
+
+    class Price(dict):
+        unit = "euro"
+
+    class Api(APIView):
+        title, renderer_classes = "prices", [JSONRenderer, Titled]
+        @cached_view(cache, vary=[])
+        def get(self, request, n):
+            runs.append(1)
+            return Response(Price(tea=3))
+
+    url = routed(Api.as_view())
+    for accept, body in [("text/csv", b"prices,euro"), ("application/json", b'{"tea":3}')]:
+        miss, hit = (ada.get(url, headers={"Accept": accept}) for _ in range(2))
+        assert miss.content == hit.content == body
+        assert {name for name, _ in miss.items() ^ hit.items()} == {"cache-status", "age"}
+    assert len(runs) == 2
+
+    class Wrapping(Api):
+        def finalize_response(self, request, response, *args, **kwargs):
+            response.data = {"result": response.data}
+            return super().finalize_response(request, response, *args, **kwargs)
+
+    url = routed(Wrapping.as_view())
+    assert [ada.get(url).json() for _ in range(2)] == [{"result": {"tea": 3}}] * 2
+    assert "which finalize_response may still change" in warnings[-1]
+    """
+    script(SITE + code)
+
+
+def test_the_etag_of_a_view_stays_and_a_template_for_all_is_stored():
+    code = """
+    from django.contrib.auth.context_processors import auth
+    from django.template import Engine, RequestContext
+    from django.views.decorators.http import etag
+
+    def plain(request, n):
+        return HttpResponse(text(request))
+
+    outer, inner = etag(lambda request, n: "outer"), etag(lambda request, n: "inner")
+    for view, tag in [(outer(page(plain)), '"outer"'), (outer(page(inner(plain))), '"inner"')]:
+        url = routed(view)
+        assert [ada.get(url)["ETag"] for _ in range(2)] == [tag, tag]
+
+    def url_of(source):
+        def view(request, n):
+            runs.append(1)
+            return HttpResponse(Engine().from_string(source).render(RequestContext(request, processors=[auth])))
+        return routed(cached_view(cache, ignore=["Cookie"])(view))
+
+    url = url_of("for all")
+    assert [shown(ada, url), shown(bob, url)] == [("for all", 1), ("for all", 0)]
+    url = url_of("{% if user %}{{ user }}{% endif %}")
+    assert [shown(ada, url), shown(bob, url)] == [("ada", 1), ("bob", 1)]
+    """
+    script(SITE + code)
+
+
+def test_cached_response_refuses_a_view_of_django_or_flask():
+    code = """
+    import flask, pytest
+    from crdtcache import ConfigError, Node
+    from crdtcache.contrib.responses import cached_response
+
+    def view(request=None, n=0):
+        return "text"
+
+    view = cached_response(Node(listen=None))(view)
+    app = flask.Flask("app")
+    app.testing = True
+    app.add_url_rule("/", view_func=view)
+    assert view() == "text"
+    for visit in (lambda: ada.get(routed(view)), lambda: app.test_client().get("/")):
+        with pytest.raises(ConfigError, match="use cached_view"):
+            visit()
     """
     script(SITE + code)
 
