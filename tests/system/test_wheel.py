@@ -83,7 +83,7 @@ def test_it_says_what_it_needs(wheel):
     head = Parser().parsestr(texts["METADATA"])
     assert head["Name"] == "crdtcache"
     assert head["Version"] == crdtcache.__version__
-    assert head["Requires-Python"] == ">=3.11"
+    assert head["Requires-Python"] == ">=3.15"
     always = [line for line in head.get_all("Requires-Dist") if "extra ==" not in line]
     assert sorted(line.partition(">=")[0] for line in always) == [
         "cryptography",
