@@ -8,6 +8,7 @@ import sys
 from collections.abc import Hashable
 from contextvars import ContextVar
 from typing import Any, Final
+from weakref import WeakKeyDictionary
 
 from crdtcache.process.import_hooks import when_imported
 
@@ -33,6 +34,9 @@ class Misses(dict[object, dict[Hashable, Any]]):
 
 
 in_context: Final[ContextVar[Misses | None]] = ContextVar("crdtcache_misses", default=None)
+
+#: The misses of each running task of Celery, by its request. They are no attribute of that, because programs log it.
+_of_tasks: Final[WeakKeyDictionary[object, Misses]] = WeakKeyDictionary()
 
 
 def current() -> Misses | None:
@@ -75,12 +79,12 @@ def _follow_celery() -> None:
 
 def _begin_task(task: Any = None, **_: object) -> None:
     if task is not None:
-        task.request.crdtcache_misses = misses = Misses()
+        _of_tasks[task.request] = misses = Misses()
         in_context.set(misses)
 
 
 def _end_task(task: Any = None, **_: object) -> None:
-    if task is not None and (misses := vars(task.request).pop("crdtcache_misses", None)) is not None:
+    if task is not None and (misses := _of_tasks.pop(task.request, None)) is not None:
         misses.end()
 
 
