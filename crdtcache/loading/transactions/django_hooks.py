@@ -12,7 +12,7 @@ import functools
 import importlib
 import sys
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any, Final, SupportsIndex
 
 from crdtcache._private_parts import PrivatePart
 from crdtcache.loading.transactions.tracking import Transaction, finders
@@ -38,8 +38,6 @@ class _OfConnection(Transaction):
     def __init__(self, connection: Any) -> None:
         super().__init__()
         self._connection = connection
-        #: Whether a statement has failed, and no savepoint was rolled back since.
-        self.has_failed = False
 
     def is_open(self) -> bool:
         return not self.ended and _in_transaction(self._connection)
@@ -47,10 +45,27 @@ class _OfConnection(Transaction):
     def is_broken(self, error: BaseException) -> bool:
         if not self.is_open():
             return super().is_broken(error)
-        # Ask psycopg for the state of the transaction too. `has_failed` misses the errors that bypass Django's execute
+        # Ask psycopg for the state of the transaction too. `intact` misses the errors that bypass Django's execute
         # wrapper: those of `COPY`, of fetching rows, and of psycopg's own cursors.
         status = getattr(getattr(self._connection.connection, "info", None), "transaction_status", 0)
-        return self.has_failed or self._connection.needs_rollback or status in _FAILED_IN_LIBPQ
+        return not self.intact or self._connection.needs_rollback or status in _FAILED_IN_LIBPQ
+
+
+class _BlocksOfTest(list[Any]):
+    """The open atomic blocks of a connection inside a `TestCase`. It notices the end of a block without a savepoint.
+
+    `Model.delete` opens such a block. In production its end is a commit, but here it sends no statement.
+    """
+
+    def __init__(self, connection: Any) -> None:
+        super().__init__(connection.atomic_blocks)
+        self._connection = connection
+
+    def pop(self, index: SupportsIndex = -1) -> Any:
+        block = super().pop(index)
+        if self and not block.savepoint and not _in_transaction(self._connection):
+            _follower(self._connection).end(committed=not self._connection.needs_rollback)
+        return block
 
 
 class _TransactionTracker:
@@ -72,6 +87,8 @@ class _TransactionTracker:
             self.end(committed=False)
         elif self._transaction is None:
             self._transaction = _OfConnection(self._connection)
+            if len(self._connection.atomic_blocks) > 1:  # it begins inside a `TestCase`
+                self._connection.atomic_blocks = _BlocksOfTest(self._connection)
         return self._transaction
 
     def end(self, *, committed: bool) -> None:
@@ -90,15 +107,12 @@ class _TransactionTracker:
             return execute(sql, *more)
         transaction.note(sql)
         try:
-            result = execute(sql, *more)
+            return execute(sql, *more)
         except BaseException:
             # Remember the failure, so that the transaction's values are not cached. After a failed statement,
             # PostgreSQL answers COMMIT by rolling back, without an error.
-            transaction.intact, transaction.has_failed = False, True
+            transaction.intact = False
             raise
-        if transaction.has_failed and str(sql).startswith("ROLLBACK"):
-            transaction.has_failed = False
-        return result
 
     def _ending(self, method: Callable[[], None], *, commits: bool) -> Callable[[], None]:
         @functools.wraps(method)

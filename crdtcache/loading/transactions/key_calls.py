@@ -1,34 +1,41 @@
-"""Lets the plain calls on keys follow the caller's transaction.
+"""Lets the plain calls on keys follow the caller's transaction. Each call acts at once, as on Redis.
 
-- A delete or a clear acts at once, and again at the end. In between, other readers still see the old row, and may cache
-  it. The repeat leaves what the transaction itself has stored since, and a repeated delete also leaves locks and
-  counters, which hold no rows.
-- After the transaction has written, a fill waits for the commit. Until then only the transaction itself reads it.
+- If the transaction has written, its deletes and clears are repeated at its end. Until then, other readers still see
+  the old row, and may cache it. The repeat leaves what the transaction itself has stored since. A repeated delete also
+  leaves locks and counters, which hold no rows.
+- A rollback deletes the values that a framework's `get_or_set` has stored after a write, because they may be copies
+  of rows that were never committed.
+
+Decision: no rollback undoes a `set`. Only `get_or_set` says that its value is a copy. A `set` may as well be the count
+of a throttle, which must include the requests that fail.
 
 Decision: unlike an invalidation, a delete does not make its transaction count as one that has written. Programs also
 delete locks and codes, and a session that only reads would stop caching for the rest of its life.
 """
 
-from collections.abc import Callable, Hashable, Iterable, Sequence
+from collections.abc import Callable, Hashable, Iterable
 from functools import partial
 from typing import Any, Final, cast
 
-from crdtcache.cache.fill_order import Fill
-from crdtcache.core.entry import EXPIRES, ORIGIN, STAMP, VALUE, Entry, Key, Version, is_pinned, is_session, is_tagged
+from crdtcache.core.entry import (
+    EXPIRES,
+    ORIGIN,
+    STAMP,
+    VALUE,
+    Entry,
+    Key,
+    Version,
+    is_pinned,
+    is_session,
+    is_tagged,
+    version_of,
+)
 from crdtcache.loading.loader_api import LoaderApi
-from crdtcache.loading.transactions.tracking import Transaction, current, entered, has_changed, still_open
+from crdtcache.loading.transactions.tracking import Transaction, current, entered, still_open
 from crdtcache.values.tag_envelope import unwrap
 
 #: A transaction that has not written remembers only this many deletes, because the session of a job may never end.
 _MOST_BEFORE_A_WRITE: Final = 10_000
-
-
-class _HeldFill:
-    """A fill that waits for the commits of `count` transactions."""
-
-    def __init__(self, fill: Fill, count: int) -> None:
-        self.fill = fill
-        self.count = count
 
 
 class _KeyCalls:
@@ -40,68 +47,70 @@ class _KeyCalls:
         self.deleted: dict[Key, Hashable] = {}
         #: The calls that repeat its clears, by what they clear.
         self.clears: dict[Hashable, Callable[[], object]] = {}
-        #: The version of its last `set` of each key after a removal. Of a batch, it is that of the last write.
-        self.written: dict[Key, Version] = {}
-        self.held: dict[Key, _HeldFill] = {}
+        #: The keys that it has written after a removal, each with the version of that write, or of the last in a batch.
+        #: The version is None for a lock or a counter.
+        self.written: dict[Key, Version | None] = {}
+        #: The version of each value that `get_or_set` has stored after a write to the database.
+        self.copies: dict[Key, Version] = {}
 
-    def steps(self, transaction: Transaction, *, committed: bool) -> list[Callable[[], object]]:
+    def steps(self, transaction: Transaction) -> list[Callable[[], object]]:
         """The changes that are due at the end of `transaction`, in their order."""
         # A key that is among the `changes` is invalidated or saved anyway.
         self.deleted = {own: key for own, key in self.deleted.items() if (self._cache, key) not in transaction.changes}
-        steps: list[Callable[[], object]] = [partial(self._store_held, is_valid=committed and transaction.intact)]
-        if committed or transaction.wrote:
-            steps += [self._repeat_deletes, self._repeat_clears]
-        return steps
+        return [self._repeat_deletes, self._repeat_clears] if transaction.wrote else []
 
-    def _store_held(self, *, is_valid: bool) -> None:
+    def may_remove(self, own: Key) -> bool:
+        """Whether the end of the transaction may remove the present value of `own`."""
+        return bool(self.clears) or own in self.deleted or own in self.copies
+
+    def delete_copy(self, own: Key, key: Hashable) -> None:
+        """Delete the value that `get_or_set` has stored, unless a write or an increment has replaced it."""
         cache = self._cache
-        if not is_valid:
-            cache.outcomes.unstored_in_transaction += len(self.held)
-            return
-        fills = []
-        for own, held in self.held.items():
-            held.count -= 1
-            held.fill.deletes |= own in self.deleted
-            if not held.count and cache.fill_order.is_storable(held.fill):
-                fills.append(held.fill)
-        for fill, version in zip(fills, cache.fill_order.store(fills) if fills else (), strict=True):
-            if version is not None:
-                self.written[fill.key] = version
+        version = self.copies.pop(own, None)
+        if version is not None and cache.shows(own, version) and not cache.fill_order.is_counter(own):
+            cache.writer.delete(key)
 
-    def _is_own(self, own: Key, entry: Entry) -> bool:
+    def _is_spared(self, own: Key, entry: Entry | None) -> bool:
+        """Whether `entry` is a lock, a counter, or a value that the transaction itself has stored."""
+        if entry is None:
+            return False
         version = self.written.get(own)
-        return version is not None and entry[ORIGIN] == version.origin and entry[STAMP] <= version.stamp
-
-    def _is_left(self, own: Key) -> bool:
-        cache = self._cache
-        entry = cache.reader.visible(own)
-        return entry is not None and (self._is_own(own, entry) or is_pinned(entry) or cache.fill_order.is_counter(own))
+        is_own = version is not None and entry[ORIGIN] == version.origin and entry[STAMP] <= version.stamp
+        return is_own or is_pinned(entry) or self._cache.fill_order.is_counter(own)
 
     def _repeat_deletes(self) -> None:
-        cache = self._cache
-        due = [self.deleted[own] for own in cache.reader.prefetched(self.deleted) if not self._is_left(own)]
+        reader = self._cache.reader
+        due = [own for own in reader.prefetched(self.deleted) if not self._is_spared(own, reader.visible(own))]
         if due:
-            cache.writer.delete_many(due)
+            self._cache.writer.delete_many([self.deleted[own] for own in due])
 
     def _repeat_clears(self) -> None:
         """A clear leaves nothing, so the transaction's own values are written again."""
         if not self.clears:
             return
         reader = self._cache.reader
-        found = {own: reader.peek_entry(own) for own in reader.prefetched(self.written) if reader.present(own)}
+        spared = {}
+        for own in reader.prefetched(self.written):
+            entry = reader.peek_entry(own) if reader.present(own) else None
+            if entry is not None and self._is_spared(own, entry):
+                spared[own] = entry
         for clear in self.clears.values():
             clear()
-        for own, entry in found.items():
-            if entry is not None and self._is_own(own, entry) and reader.present(own) is None:
+        for own, entry in spared.items():
+            if reader.present(own) is None:
                 self._restore(own, entry)
 
     def _restore(self, own: Key, entry: Entry) -> None:
         cache = self._cache
         stored, tag_versions = unwrap(entry[VALUE]) if is_tagged(entry[VALUE]) else (entry[VALUE], ())
         guards = [tag_version[0] for tag_version in tag_versions]
-        cache.writer.set_stored(own, stored, entry[EXPIRES], guards, pin=is_pinned(entry))
+        pin = is_pinned(entry) and bool(entry[EXPIRES])  # only an `add` can pin a value for ever
+        version = cache.writer.set_stored(own, stored, entry[EXPIRES], guards, pin=pin)
         if is_session(entry):
             cache.sliding.flag_saved(own)
+        for calls in _known_calls(cache):  # those of the caller's other databases
+            if own in calls.written:
+                calls.written[own] = version
 
 
 def _calls_in(transaction: Transaction, cache: LoaderApi) -> _KeyCalls:
@@ -129,7 +138,6 @@ def repeat_deletes(cache: LoaderApi, keys: Iterable[Any]) -> None:
         calls = _calls_in(transaction, cache)
         for own in deleted:
             calls.written.pop(own, None)
-            calls.held.pop(own, None)
         if not transaction.wrote and len(calls.deleted) >= _MOST_BEFORE_A_WRITE:
             calls.deleted.clear()
             calls.written.clear()
@@ -139,9 +147,7 @@ def repeat_deletes(cache: LoaderApi, keys: Iterable[Any]) -> None:
 def clear_and_repeat[T](cache: LoaderApi, scope: Hashable, clear: Callable[[], T]) -> T:
     """Call `clear` now, and again when the caller's transactions end. `scope` says what it clears."""
     for transaction in _following(cache):
-        calls = _calls_in(transaction, cache)
-        calls.clears[scope] = clear
-        calls.held.clear()
+        _calls_in(transaction, cache).clears[scope] = clear
     return clear()
 
 
@@ -150,32 +156,28 @@ def note_writes(cache: LoaderApi, keys: Iterable[Any], version: Version | None) 
     if version is None:
         return
     for calls in _known_calls(cache):
-        for own in map(cache.converter.as_key, keys):
-            calls.held.pop(own, None)
-            if calls.clears or own in calls.deleted:
-                calls.written[own] = version
+        for own in filter(calls.may_remove, map(cache.converter.as_key, keys)):
+            calls.written[own] = version
+            calls.copies.pop(own, None)
 
 
-def hold(cache: LoaderApi, fills: Sequence[Fill]) -> bool:
-    """Let `fills` wait for the commit, if the caller may have read rows that are not committed. Returns whether so."""
-    writing = [each for each in current() if each.is_dirty()]
-    for fill in fills if writing else ():
-        held = _HeldFill(fill, len(writing))
-        for transaction in writing:
-            _calls_in(transaction, cache).held[fill.key] = held
-    return bool(writing)
-
-
-def held_fill(cache: LoaderApi, key: Any, *, takes: bool = False) -> Fill | None:
-    """The fill of `key` that waits for the caller's commit. If the caller `takes` it, it waits no longer."""
-    found = None
+def note_attempt(cache: LoaderApi, key: Any) -> None:
+    """The caller is about to make a call that may leave a lock or a counter under `key`."""
     for calls in _known_calls(cache):
-        own = cache.converter.as_key(key)
-        if (held := calls.held.pop(own, None) if takes else calls.held.get(own)) is not None:
-            found = held.fill
-    return None if found is None or has_changed(cache, found.guards) else found
+        if calls.clears:
+            calls.written.setdefault(cache.converter.as_key(key), None)
 
 
-def has_written() -> bool:
-    """Whether a fill of the caller would have to wait for a commit."""
-    return any(each.is_dirty() for each in current())
+def note_entry(cache: LoaderApi, key: Any, *, is_copy: bool = False) -> None:
+    """The caller has stored the present value of `key`, and does not know its version. `is_copy`: by `get_or_set`."""
+    writing = [each for each in _following(cache) if each.is_dirty()] if is_copy else []
+    own = cache.converter.as_key(key)
+    matters = writing or any(calls.may_remove(own) for calls in _known_calls(cache))
+    entry = cache.reader.visible(own) if matters else None
+    if entry is None:
+        return
+    note_writes(cache, [key], version_of(entry))
+    for transaction in writing:
+        calls = _calls_in(transaction, cache)
+        calls.copies[own] = version_of(entry)
+        transaction.undos.append(partial(calls.delete_copy, own, key))

@@ -11,6 +11,7 @@ from tests.unit.loading.test_fills import elsewhere, request
 SITE = """
         import asyncio, atexit, tempfile, threading
         import django
+        from asgiref.sync import async_to_sync
         from django.conf import settings
 
         folder = tempfile.TemporaryDirectory()
@@ -105,21 +106,64 @@ def test_djangos_transactions():
             assert cache.get_or_set("read", 1) == elsewhere(cache.get, "read") == 1
             write()
             assert cache.get_or_set("code", 1) == cache.get_or_set("code", 2) == 1
-            assert elsewhere(cache.get, "code") is None
+            assert elsewhere(cache.get, "code") == 1
         assert cache.get("code") == 1
 
-        @in_request
-        def view():
-            with transaction.atomic():
-                with transaction.atomic():
-                    write()
-                    cache.get_or_set("loaded", "rolled back")
-                    cache.get("filled")
-                    cache.set("filled", "rolled back")
-                    cache.set("written", 1)
-                    transaction.set_rollback(True)
+        with transaction.atomic():
+            cache.delete("status")
+            elsewhere(cache.set, "status", "done")
+        assert cache.get("status") == "done", "a transaction that only reads repeats nothing"
 
-        assert cache.get_many(["loaded", "filled", "written"]) == {"written": 1}
+        keys = ["before", "loaded", "awaited", "filled", "replaced", "counted"]
+
+        def store_and_roll_back():
+            with transaction.atomic():
+                write()
+                cache.get_or_set("loaded", "rolled back")
+                async_to_sync(cache.aget_or_set)("awaited", "rolled back")
+                cache.get("filled")
+                cache.set("filled", 1)
+                cache.set("replaced", cache.get_or_set("replaced", 1))
+                cache.get_or_set("counted", 0)
+                cache.incr("counted")
+                transaction.set_rollback(True)
+
+        @in_request
+        def savepoint():
+            with transaction.atomic():
+                write()
+                cache.get_or_set("before", 1)
+                store_and_roll_back()
+                assert cache.get("loaded") is None
+
+        assert cache.get_many(keys) == {"before": 1, "filled": 1, "replaced": 1, "counted": 1}
+        cache.clear()
+        in_request(store_and_roll_back)
+        assert cache.get_many(keys) == {"filled": 1, "replaced": 1, "counted": 1}
+    """
+    )
+
+
+def test_a_block_without_a_savepoint_commits_in_a_test_as_in_production():
+    script(
+        SITE
+        + """
+        import unittest
+        from django.test import TestCase
+
+        class Test(TestCase):
+            def test(self):
+                with transaction.atomic(savepoint=False):
+                    write()
+                    cache.delete_many(["menu", "price"])
+                    cache.set("kept", 1)
+                    elsewhere(cache.set, "price", "old")
+                assert elsewhere(cache.get, "price") is None
+                cache.set("menu", "sold out")
+                write()
+                assert cache.get_many(["menu", "kept"]) == {"menu": "sold out", "kept": 1}
+
+        unittest.TestSuite([Test("test")]).debug()
     """
     )
 
@@ -160,7 +204,7 @@ def test_tasks_of_one_request_share_its_misses(alone):
 @pytest.mark.parametrize("modules", ["celery.signals, crdtcache.node", "crdtcache.node, celery.signals"])
 def test_a_task_of_celery_counts_as_a_request(modules):
     script(f"""
-        import {modules}
+        import json, {modules}
         from contextvars import Context
 
         cache, app = crdtcache.Node(listen=None), celery.Celery()
@@ -170,6 +214,7 @@ def test_a_task_of_celery_counts_as_a_request(modules):
             if looks:
                 cache.get("price")
                 Context().run(cache.delete, "price")
+                json.dumps(vars(work.request), default=str)
             if stores:
                 cache["price"] = 100
 

@@ -1,7 +1,7 @@
 """A `set` after a miss in the same request is a fill: a removal in between beats it, and nothing else does."""
 
 import asyncio
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager, nullcontext, suppress
 from contextvars import Context
 
 import pytest
@@ -282,50 +282,39 @@ def test_the_repeat_spares_the_lock_and_the_counter_of_others(cache):
     assert (cache["lock"], cache["attempts"]) == ("theirs", 1)
 
 
-def test_a_fill_waits_for_the_commit(cache):
-    row = ["new"]
+def test_a_fill_acts_at_once_and_outlasts_a_rollback(cache):
+    with request(), suppress(ZeroDivisionError), cache.deferred():
+        fill(cache, "attempts", 1)
+        assert elsewhere(cache.get, "attempts") == 1
+        raise ZeroDivisionError
+    assert cache["attempts"] == 1
+
+
+def test_the_commit_leaves_a_write_that_has_followed_a_fill(cache):
     with request(), cache.deferred():
-        fill(cache, "row:1", row)
-        row.append("changed afterwards")
-        assert cache["row:1"] == ["new"]
-        assert elsewhere(cache.get, "row:1") is None
-    assert cache["row:1"] == ["new"]
-
-
-def test_a_rollback_drops_a_fill(cache):
-    with request():
-        with pytest.raises(ZeroDivisionError), cache.deferred():  # noqa: PT012
-            fill(cache, "row:1", "never committed")
-            raise ZeroDivisionError
-        assert "row:1" not in cache
+        fill(cache, "banner", "old")
+        elsewhere(cache.set, "banner", "new")
+    assert cache["banner"] == "new"
 
 
 @pytest.mark.parametrize("removal", REMOVALS)
-@pytest.mark.parametrize("is_own", [False, True])
-def test_a_removal_beats_a_fill_that_waits(cache, removal, is_own):
+def test_the_repeat_spares_the_own_fill(cache, removal):
     with request(), cache.deferred():
-        fill(cache, "row:1", "old")
-        if is_own:
-            REMOVALS[removal](cache)
-            assert "row:1" not in cache
-        else:
-            elsewhere(REMOVALS[removal], cache)
-    assert "row:1" not in cache
-
-
-def test_a_fill_after_an_own_delete_beats_the_readers_of_the_old_row(cache):
-    reader = Context()
-    scope = reader.run(request_scope.begin, {}, "reader")
-    with request(), cache.deferred():
-        cache.delete("row:1")
+        REMOVALS[removal](cache)
         fill(cache, "row:1", "new")
-        reader.run(cache.get, "row:1")
-    reader.run(cache.set, "row:1", "old")
-    reader.run(request_scope.end, scope, "reader")
     assert cache["row:1"] == "new"
 
 
-def test_later_writes_build_on_a_fill_that_waits(cache):
+@pytest.mark.parametrize("ttl", [60, None])
+def test_a_repeated_clear_spares_the_own_code_and_counter(cache, ttl):
+    with cache.deferred():
+        cache.clear()
+        assert cache.add("code", "used", ttl, confirm="region")
+        cache.incr("attempts", 2)
+    assert dict(cache) == {"code": "used", "attempts": 2}
+
+
+def test_later_writes_build_on_a_fill(cache):
     with request(), cache.deferred():
         cache.get_many(["count", "taken", "replaced"])
         cache.set_many({"count": 5, "taken": "first", "replaced": "first"})
