@@ -37,20 +37,6 @@ class Field(NamedTuple):
     is_in_class: bool = False
 
 
-class Defaults:
-    """Counts the fields that stored objects have lacked in this process, and that have got their defaults."""
-
-    given = 0
-
-
-def gets_defaults(decode: Callable[[Any], object], stored: object) -> bool:
-    """Whether `decode` gives a default to an object in `stored`, which it has already decoded once."""
-    before = Defaults.given
-    if before:
-        decode(stored)
-    return Defaults.given != before
-
-
 class MissingFields:
     """Fills in defaults for the fields that a stored object of `kind` lacks, as when the class has gained a field."""
 
@@ -91,7 +77,6 @@ class MissingFields:
             if name in self._needed and name not in unset:
                 raise LookupError(f"the stored object has no field {name!r}, which has no default or is computed")
             if (default := self._defaults[name]) is not None:
-                Defaults.given += name not in unset
                 state[name] = default()
         # Put the fields in the order in which the class declares them, followed by any others.
         return {name: state[name] for name in self._defaults if name in state} | state

@@ -13,7 +13,6 @@ import redis
 from crdtcache import Node, Tuning
 from tests.model.clock import HOUR, SharedClock
 from tests.model.reference.cache import NODE_TTL
-from tests.model.reference.world import ADD_LEAD
 from tests.model.replica_process import RemoteNode
 from tests.ports import free_port
 from tests.waiting import LIMIT_S
@@ -35,7 +34,7 @@ _TUNING = Tuning(
     max_drift_ms=120_000,
     reject_ms=2 * _HOUR_MS,
     max_frame_age_ms=3 * _HOUR_MS,
-    min_dead_age_ms=2_000 * ADD_LEAD,
+    min_dead_age_ms=6 * _HOUR_MS,
     silent_ms=_NEVER_MS,
     suspect_ms=_NEVER_MS,
     probe_timeout_ms=_NEVER_MS,

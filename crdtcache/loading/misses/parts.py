@@ -23,7 +23,7 @@ from crdtcache.core.entry import Value, version_of
 from crdtcache.core.map.internal_keys import is_tag
 from crdtcache.core.map.source_lag import SourceLag
 from crdtcache.errors import EncodeError, ValueTooLarge
-from crdtcache.loading.keys.releases import OWN, call_tag
+from crdtcache.loading.keys.releases import call_tag
 from crdtcache.loading.misses.shared_tag_versions import SharedTagVersions
 from crdtcache.loading.misses.source import Source
 from crdtcache.loading.results import Load, encoded_result, suppress_not_saved
@@ -47,7 +47,6 @@ def depend_on_loads(source: Source, loads: Sequence[Load], lists: SharedTagVersi
             _remember(source, load)
         elif run.results is None:  # a page is never stored without its parts
             _depend_on_unstored(run, source, load)
-        _add_lacking_tags(run, source, load)
     if run.has_fallback:
         parts = [*(load.key for load in loads), *(key for key, _, _ in inherited if not is_tag(key))]
         run.add_tags(source.cache.converter.tag_keys([*map(call_tag, parts)]))
@@ -82,13 +81,6 @@ def _depend_on_unstored(run: Run, source: Source, load: Load) -> None:
     run.learn((VOID if version is None else (key, *version),))
     if lag is not None and not run.has_lag:
         run.until_ms = min(run.until_ms, cache.lag_after_cuts.for_whole_ms(lag.lag_ms))
-
-
-def _add_lacking_tags(run: Run, source: Source, load: Load) -> None:
-    """A value from `set` lacks the tags of its function, whose `cache_clear` ends it all the same."""
-    if source.own_tags is None or any(each[0] == source.own_tags.names().first_key for each in load.tag_versions[:1]):
-        return
-    run.add_tags(source.cache.converter.tag_keys([tag for tag in load.tags if tag.startswith(OWN)]))
 
 
 def within_limit(run: Run) -> TagVersions:

@@ -76,7 +76,7 @@ def test_a_refresh_ends_quietly_if_the_value_of_another_node_has_just_come(node,
     lead, threads = Miss._lead, []
 
     def lead_too_late(*arguments):
-        node.set("k", "theirs", ttl=600)
+        load.put("theirs")
         threads.append(threading.current_thread())
         return lead(*arguments)
 

@@ -253,22 +253,15 @@ def test_a_reader_with_learned_tags_loads_what_a_writer_in_another_program_has_s
         assert (user("ada"), user("ada"), runs.count("ada")) == ("read", "read", 1)
 
 
-@pytest.mark.parametrize("reader", READERS)
+@pytest.mark.parametrize("reader", ["plain", "refreshing"])
 def test_a_reader_takes_saved_values_until_a_run_has_learned_a_tag(reader):
     with MemoryCluster(2) as cluster:
         site, admin = cluster
         hidden = site.add_tags
         user = READERS[reader](site, lambda name: hidden("team:7") or "read")
-        SAVERS["writes"](admin)("refund")
-        admin["user:eve"] = "set by hand"
+        admin.writes("user:{name}")(lambda name: "refund")("ada")
         cluster.advance("1s")
-        assert list(map(user, ["ada", "ada", "bob", "ada", "eve"])) == [
-            "refund",
-            "refund",
-            "read",
-            "read",
-            "set by hand",
-        ]
+        assert list(map(user, ["ada", "ada", "bob", "ada"])) == ["refund", "refund", "read", "read"]
 
 
 def test_a_very_long_load_is_not_taken_for_a_saved_value():

@@ -9,7 +9,6 @@ from dataclasses import dataclass
 import pytest
 
 from crdtcache import MISSING, CounterError, Node
-from crdtcache.testing import FakeClock
 from tests.memory import MemoryCluster
 from tests.waiting import eventually
 
@@ -83,31 +82,58 @@ def test_other_keys_below_the_template_stay(end):
     assert [read(1, language) for language in ("en", "de", "fr")] == ["new"] * 3
 
 
-@pytest.mark.parametrize("end", ENDINGS.values(), ids=ENDINGS)
-def test_a_value_from_set_is_served_until_an_invalidation_however_long_ago(end):
-    clock = FakeClock()
-    stock = Stock(node := Node(clock=clock))
-    node.set_many({"stock:1:de": "warm", "stock:1:fr": "warm"}, ttl=None)
-    clock.tick(10)
-    read = stock.translated()
-    assert (read(2, "de"), read(1, "de")) == ("old", "warm")
-    end(node, read)
-    assert (read.peek(1, "de"), read(1, "de")) == (MISSING, "old")
-    clock.tick("3d")
-    node.check_expiry()
-    assert read(1, "fr") == "old"
-    node["stock:1:es"] = "later"
-    assert read(1, "es") == "later"
+PLAIN_WRITES = {
+    "set": lambda node, key: node.set(key, 7),
+    "tagged": lambda node, key: node.set(key, 7, tags=["shelf"]),
+    "pinned": lambda node, key: node.set(key, 7, ttl=60, pin=True),
+    "set_many": lambda node, key: node.set_many({key: 7}),
+    "add": lambda node, key: node.add(key, 7),
+    "setdefault": lambda node, key: node.setdefault(key, 7),
+    "get_or_set": lambda node, key: node.get_or_set(key, 7),
+    "incr": lambda node, key: node.incr(key, 7),
+}
 
 
-def test_a_partial_invalidation_spares_the_values_of_other_items():
+@pytest.mark.parametrize("write", PLAIN_WRITES.values(), ids=PLAIN_WRITES)
+def test_a_function_neither_serves_nor_replaces_a_plain_value(write, caplog):
+    stock = Stock(node := Node())
+    read = stock.reader()
+    batch = node.cached_many(key="stock:{}")(lambda items: dict.fromkeys(items, "batch"))
+    write(node, "stock:1")
+    assert (read(1), read(1), read.peek(1), batch([1]), node["stock:1"]) == ("old", "old", MISSING, {1: "batch"}, 7)
+    assert stock.queries == 2
+    assert "warm the function by its put()" in caplog.text
+    read.put("warm", 1)
+    assert read(1) == "warm"
+
+
+def test_a_plain_value_that_a_tag_has_ended_leaves_its_key_to_the_function():
+    stock = Stock(node := Node())
+    read = stock.reader()
+    node.set("stock:1", 7, tags=["shelf"])
+    node.invalidate_tags("shelf")
+    assert (read(1), read(1), stock.queries) == ("old", "old", 1)
+
+
+@pytest.mark.parametrize("tags", [(), ["shelf:{item}"]])
+def test_a_function_serves_what_a_program_without_it_has_saved_until_its_clear(tags):
+    with MemoryCluster(2) as cluster:
+        site, admin = cluster
+        read = Stock(site).reader(tags=tags)
+        admin.writes("stock:{item}", ttl="1h", tags=tags)(lambda item: "saved")(1)
+        assert cluster.converged()
+        assert read(1) == "saved"
+        read.cache_clear()
+        assert read(1) == "old"
+
+
+def test_a_partial_invalidation_spares_the_results_of_other_items():
     stock = Stock(node := Node())
     read = stock.translated()
     read(2, "de")
-    node["stock:3:de"] = "warm"
     stock.row = "new"
     ENDINGS["invalidates"](node, read)
-    assert (read(2, "de"), read(3, "de")) == ("old", "warm")
+    assert read(2, "de") == "old"
 
 
 CHANGES = {
@@ -336,15 +362,3 @@ def test_own_tags_that_arrive_in_bulk_cause_no_event():
         assert cluster.converged()
         eventually(lambda: keys <= set(heard))
         assert set(heard) == keys
-
-
-@pytest.mark.parametrize("clears_itself", [True, False])
-def test_the_first_clear_ends_imported_values_that_were_hits(clears_itself):
-    with MemoryCluster(2) as cluster:
-        here, there = [node.cached(key="price:{item}")(lambda item: "loaded") for node in cluster]
-        cluster[1].set_many({"price:tea": "imported", "price:rice": "imported"})
-        assert cluster.converged()
-        assert [here("tea"), here("tea"), here("rice")] == ["imported"] * 3
-        (here if clears_itself else there).cache_clear()
-        assert cluster.converged()
-        assert [here("tea"), here("rice")] == ["loaded"] * 2

@@ -49,7 +49,7 @@ def test_whatever_ends_a_part_ends_all_results_above_it(cache, ending, is_warm, 
     roles[42] = "guest"
     ENDINGS[ending](cache, role)
     assert (menu(42), menu(42), menu(43)) == ([], [], ["delete"])
-    assert runs == {42: 2, 43: 2 if ending == "cache_clear" else 1}
+    assert runs == {42: 3 if ending == "set" else 2, 43: 2 if ending == "cache_clear" else 1}
 
 
 @pytest.mark.parametrize("is_namespace", [False, True])
@@ -86,13 +86,10 @@ def test_async_functions_batches_and_get_or_set(cache):
 
 
 @pytest.mark.parametrize("ending", ENDINGS)
-@pytest.mark.parametrize("is_imported", [False, True])
-def test_a_part_that_no_run_has_stored_counts_too(cache, ending, is_imported):
+def test_a_part_that_no_run_has_stored_counts_too(cache, ending):
     roles = {42: "admin"}
     role = cache.cached(key="role:{user}", cache_if=lambda _: False)(lambda user: roles[user])
     menu = cache.cached(key="menu")(lambda: [role(42)])
-    if is_imported:
-        cache.set_many({"role:42": "admin"})
     assert menu() == cache["menu"] == ["admin"]
     roles[42] = "guest"
     ENDINGS[ending](cache, role)
