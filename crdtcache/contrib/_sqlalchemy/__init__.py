@@ -1,7 +1,8 @@
 """The private parts of `contrib.sqlalchemy`.
 
 `watcher` sees the transactions of each session of the process. `requests` tells whether the caller serves a GET, and
-`attaching` adds cached rows to a session. All other files serve `attached_rows`, the fallback for GETs and jobs.
+`attaching` adds cached rows to a session. Outside a GET, `rereading` replaces their values, except the collections that
+`filters` has marked. `read_only` and `changed_copies` refuse the change of a cached row, and `statements` finds locks.
 """
 
 # This import may load `contrib.sqlalchemy`, which must find no module of this package half loaded.

@@ -1,21 +1,17 @@
-"""Checks the private parts of SQLAlchemy without which `attach` would overlook a lock, a merge or a filter.
+"""Checks the private parts of SQLAlchemy without which `attach` would overlook a lock or a filter.
 
-If one is missing, no mapped object is cached, so there is nothing to correct. The loss of any other part raises.
+If one is missing, no mapped object is cached, so there is nothing to overlook. The loss of any other part raises.
 """
 
 import functools
-from typing import Final
 
 import sqlalchemy
 from sqlalchemy.engine.default import DefaultExecutionContext
-from sqlalchemy.orm import InstanceEvents, Load
+from sqlalchemy.orm import Load
 from sqlalchemy.orm.instrumentation import ClassManager
 
 from crdtcache._private_parts import PrivatePart
 from crdtcache.errors import ConfigError
-
-MERGED: Final = "_sa_event_merge_wo_load"
-"""The event after `merge(load=False)`."""
 
 
 @functools.cache
@@ -23,7 +19,7 @@ def are_present() -> bool:
     """Whether SQLAlchemy has all these parts. If not, warn once."""
     query = sqlalchemy.select()
     owners = {"_for_update_arg": query, "_with_options": query, "invoked_statement": DefaultExecutionContext}
-    owners |= {MERGED: InstanceEvents, "context": Load}
+    owners |= {"context": Load}
     parts = {PrivatePart("SQLAlchemy", name, "no mapped object is cached"): owner for name, owner in owners.items()}
     return all(part.is_on(owner) for part, owner in parts.items())
 

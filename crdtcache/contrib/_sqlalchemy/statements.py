@@ -1,6 +1,5 @@
-"""Tells plain reads from the statements that may lock or write. What is not recognized is no plain read."""
+"""Tells whether a statement asks for a lock."""
 
-import enum
 import functools
 import re
 import weakref
@@ -8,55 +7,25 @@ from typing import Any, Final
 
 from sqlalchemy.sql import visitors
 
-from crdtcache.loading.transactions.sql import calls_function, first_word, may_write
-
+_NO_CODE: Final = re.compile(r"""'[^']*'|"[^"]*"|`[^`]*`|--[^\n]*|/\*.*?\*/""", re.DOTALL)
 _LOCKING: Final = re.compile(
-    r"\bFOR\s*(?:/\*|--)|\bFOR\s+(?:UPDATE|SHARE|NO|KEY)\b|\b(?:UPD|X|HOLD|TAB)?LOCKX?\b"
-    r"|(?<![BC])LOCK\w*\s*\(|\bBEGIN\s+(?:IMMEDIATE|EXCLUSIVE)",
+    r"\bFOR\s+(?:NO\s+KEY\s+|KEY\s+)?(?:UPDATE|SHARE)\b|\bLOCK\s+IN\s+SHARE\b|(?:^|;)\s*LOCK\b|\b(?:UPD|X|HOLD)LOCK\b"
+    r"|\b(?:GET_LOCK|PG_\w*ADVISORY_(?:XACT_)?LOCK\w*)\s*\(|\bSP_GETAPPLOCK\b|\bBEGIN\s+(?:IMMEDIATE|EXCLUSIVE)\b",
     re.IGNORECASE,
 )
-_UPDATING: Final = re.compile(r"\bUPDATE\b", re.IGNORECASE)
-_FROM_TABLE: Final = re.compile(r"\bFROM\s++(?![^\s(]+\s*\()", re.IGNORECASE)
 _asks_for_lock: Final[weakref.WeakKeyDictionary[object, bool]] = weakref.WeakKeyDictionary()
 
 
-class SqlEffect(enum.Enum):
-    """What a statement does to its transaction."""
-
-    READ = enum.auto()
-    LOCK = enum.auto()
-    #: A write that is also used as a lock, and all that may contain one, such as an upsert.
-    UPDATE = enum.auto()
-    #: A stored procedure, which may lock and write any row.
-    CALL = enum.auto()
-    #: The rollback to a savepoint.
-    UNDO = enum.auto()
-    #: A plain INSERT or DELETE, or a query of tables that calls an unknown function.
-    WRITE = enum.auto()
-
-
-def effect_of(sql: str, context: Any) -> SqlEffect:
-    """The effect of the statement that SQLAlchemy runs in the execution `context`."""
+def is_lock(sql: str, context: Any) -> bool:
+    """Whether the statement locks that SQLAlchemy runs in the execution `context`."""
     # These dialects leave `with_for_update` out of the SQL.
-    omits_lock = context is not None and context.dialect.name in ("sqlite", "mssql")
-    if omits_lock and context.compiled is not None and _has_lock(context.compiled):
-        return SqlEffect.LOCK
-    return _effect_of_text(sql)
+    omits_lock = context.dialect.name in ("sqlite", "mssql")
+    return _names_lock(sql) or (omits_lock and context.compiled is not None and _has_lock(context.compiled))
 
 
 @functools.lru_cache(maxsize=256)
-def _effect_of_text(sql: str) -> SqlEffect:
-    word = first_word(sql)
-    if word in ("CALL", "DO", "EXEC", "EXECUTE"):
-        return SqlEffect.CALL
-    if _LOCKING.search(sql):
-        return SqlEffect.LOCK
-    if word == "ROLLBACK":
-        return SqlEffect.UNDO
-    if not (may_write(sql) or calls_function(sql)):
-        return SqlEffect.READ
-    is_known = word in ("INSERT", "DELETE") or (word in ("SELECT", "WITH") and _FROM_TABLE.search(sql))
-    return SqlEffect.WRITE if is_known and not _UPDATING.search(sql) else SqlEffect.UPDATE
+def _names_lock(sql: str) -> bool:
+    return _LOCKING.search(_NO_CODE.sub(" ", sql)) is not None
 
 
 def _has_lock(compiled: Any) -> bool:

@@ -14,12 +14,13 @@ from sqlalchemy import event
 from sqlalchemy.engine import Connection, Engine
 from sqlalchemy.orm import Session
 
-from crdtcache.contrib._sqlalchemy.attached_rows import AttachedRows, TransactionSoFar
 from crdtcache.contrib._sqlalchemy.filters import has_filter, mark_objects_of
-from crdtcache.contrib._sqlalchemy.locks import RowLock
-from crdtcache.contrib._sqlalchemy.statements import SqlEffect, effect_of
+from crdtcache.contrib._sqlalchemy.read_only import lock_refusal
+from crdtcache.contrib._sqlalchemy.statements import is_lock
 from crdtcache.loading.runs import inside
+from crdtcache.loading.transactions.sql import traits_of
 from crdtcache.loading.transactions.tracking import Transaction
+from crdtcache.values.libraries import cached_names
 from crdtcache.values.libraries.sqlalchemy_rows import has_rows
 
 _NAME: Final = "_crdtcache_watcher"  # a session has one, and a connection a tuple of them
@@ -31,7 +32,7 @@ class FollowedTransaction(Transaction):
     def __init__(self, watcher: Watcher) -> None:
         super().__init__(follows_commit=watcher.has_committed)
         self._session = watcher.session
-        self._progress = watcher.progress
+        self._watcher = watcher
         self.committed = False
 
     def is_open(self) -> bool:
@@ -45,7 +46,7 @@ class FollowedTransaction(Transaction):
         session = self._session()
         if session is None:
             return False
-        is_untouched = self._progress.only_reads and session._is_clean()  # noqa: SLF001 - `dirty` would slow each hit
+        is_untouched = self._watcher.only_reads and session._is_clean()  # noqa: SLF001 - `dirty` would slow each hit
         return not is_untouched and has_rows(value)
 
 
@@ -57,13 +58,17 @@ class Watcher:
 
     def __init__(self, session: Any) -> None:
         self.session: weakref.ref[Any] = weakref.ref(session)
-        self.progress = TransactionSoFar()
+        #: Whether the open transaction has run only plain queries, and whether it has locked.
+        self.only_reads = True
+        self.has_locked = False
+        #: Whether it began before its statements could be seen.
+        self.has_unseen_part = False
+        #: The class of a row with cached values that it has got, or "". It must not lock then.
+        self.cached_class = ""
         #: The open transaction, if it is followed.
         self.transaction: FollowedTransaction | None = None
         #: Whether the last followed transaction has committed.
         self.has_committed = False
-        #: The rows that may have to be read again. None until the session has got one.
-        self.rows: AttachedRows | None = None
 
     def watch(self, connection: Any) -> None:
         """See the statements of `connection` from now on."""
@@ -72,29 +77,34 @@ class Watcher:
             others = tuple(each for each in others if each is not self and each.session() is not None)
         setattr(connection, _NAME, (*others, self))
 
-    def before_statement(self, connection: Any, sql: str, values: object, context: Any) -> None:
-        """Note a statement that is about to run."""
-        effect = effect_of(sql, context)
+    def cached_states(self) -> list[Any]:
+        """The states of the session's objects that have cached values."""
+        session = self.session()
+        return list(filter(cached_names, session.identity_map.all_states())) if self.cached_class and session else []
+
+    def recount_cached_rows(self) -> None:
+        """Allow locks again, unless the session still has cached values, as with `expire_on_commit=False`."""
+        self.cached_class = next((state.class_.__name__ for state in self.cached_states()), "")
+
+    def before_statement(self, sql: str, context: Any) -> None:
+        """Note a statement that is about to run. Raises `ConfigError` for a lock beside a cached row."""
+        if is_lock(sql, context):
+            if self.cached_class:
+                raise lock_refusal(self.cached_class)
+            self.has_locked = True
+        if self.has_locked or traits_of(sql).calls_function:
+            self.only_reads = False
         if self.transaction is not None:
             self.transaction.note(sql)
-        if self.rows is None:
-            if effect is not SqlEffect.READ and self.progress.note(effect):
-                self.progress.note_lock(RowLock(sql, values, None, connection, effect))
-        elif self.rows.is_rereading:
-            return
-        else:
-            self.rows.before_statement(effect)  # it notes the statement once that has succeeded
         if (Watcher.sees_objects or inside.get()) and has_filter(context) and (session := self.session()) is not None:
             mark_objects_of(session)
 
     def end(self) -> None:
         """Note that the outermost transaction has ended."""
-        if self.rows is None and self.progress.takes_cached_rows():
-            self.progress.is_committing = False  # nothing else has changed, and most transactions only read
-        else:
-            self.progress = TransactionSoFar()
-        if self.rows is not None:
-            self.rows.progress = self.progress
+        self.only_reads = True
+        self.has_locked = self.has_unseen_part = False
+        if self.cached_class:
+            self.recount_cached_rows()
         transaction, self.transaction = self.transaction, None
         if transaction is not None:
             self.has_committed = transaction.committed
@@ -102,7 +112,7 @@ class Watcher:
 
 
 def watch_sessions() -> None:
-    """Add the watcher's listeners. `events.listen` does that once."""
+    """Add the watcher's listeners."""
     event.listen(Engine, "do_execute", _before_statement)
     event.listen(Engine, "do_executemany", _before_statement)
     event.listen(
@@ -123,11 +133,19 @@ def watcher_of(session: Any, unused: object = None) -> Watcher:
         transaction = session.get_transaction()
         for connection, *_ in () if transaction is None else transaction._connections.values():  # noqa: SLF001
             if connection is not unused:
-                watcher.progress.has_unseen_part = watcher.progress.began_unwatched = True
+                watcher.has_unseen_part = True
                 watcher.watch(connection)
                 watcher.transaction = FollowedTransaction(watcher)
                 watcher.transaction.wrote = True
     return watcher
+
+
+def note_cached_row(session: Any, state: Any) -> None:
+    """Note that `session` has got an object with cached values. Raises `ConfigError` if its transaction has locked."""
+    watcher = watcher_of(session)
+    watcher.cached_class = state.class_.__name__
+    if watcher.has_locked:
+        raise lock_refusal(watcher.cached_class)
 
 
 def watchers_of(connection: Any) -> tuple[Watcher, ...]:
@@ -135,20 +153,13 @@ def watchers_of(connection: Any) -> tuple[Watcher, ...]:
     return getattr(connection, _NAME, ())
 
 
-def _is_flush(transaction: Any) -> bool:
-    """Whether `transaction` is the one that SQLAlchemy puts around a flush or a bulk call."""
-    return transaction.parent is not None and not transaction.nested
-
-
 def _created(session: Any, created: Any) -> None:
     watcher = watcher_of(session)
     if created.parent is None:
         watcher.transaction = FollowedTransaction(watcher)
         if isinstance(session.bind, Connection):
-            watcher.progress.has_unseen_part = session.bind.in_transaction()
+            watcher.has_unseen_part = session.bind.in_transaction()
             watcher.watch(session.bind)
-    elif _is_flush(created):
-        watcher.progress.is_flushing = True
     if watcher.transaction is not None:
         watcher.transaction.enter()
 
@@ -157,17 +168,12 @@ def _connected(session: Any, _transaction: object, connection: Any) -> None:
     watcher_of(session, unused=connection).watch(connection)
 
 
-def _before_statement(_cursor: object, sql: str, values: object, context: Any) -> None:
+def _before_statement(_cursor: object, sql: str, _values: object, context: Any) -> None:
     connection = getattr(context, "root_connection", None)
     for watcher in getattr(connection, _NAME, ()):
-        watcher.before_statement(connection, sql, values, context)
+        watcher.before_statement(sql, context)
 
 
 def _ended(session: Any, ended: Any) -> None:
-    watcher = watcher_of(session)
     if ended.parent is None:
-        watcher.end()
-    elif _is_flush(ended):
-        watcher.progress.is_flushing = False
-        if watcher.rows is not None:
-            watcher.rows.reread_due()
+        watcher_of(session).end()

@@ -34,8 +34,8 @@ _MODULES: Final = {
 }
 """Package -> the module of this folder that has its `ENCODINGS`. Their names begin with the package."""
 
-IS_ATTACHED: Final = "crdtcache.is_attached"
-"""The key in SQLAlchemy's `InstanceState.info` that marks an object which `attach` has made."""
+CACHED_NAMES: Final = "crdtcache.cached_names"
+"""The key in SQLAlchemy's `InstanceState.info` for the attributes whose values come from the cache."""
 
 
 class Encoding(NamedTuple):
@@ -84,12 +84,18 @@ def is_mapped(kind: type) -> bool:
     return vars(kind).get("_sa_class_manager") is not None
 
 
+def cached_names(state: Any) -> frozenset[str]:
+    """The attributes of a mapped object whose values come from the cache. In a session, they are read-only."""
+    names: frozenset[str] = state.info.get(CACHED_NAMES, frozenset())
+    return names
+
+
 def is_attached(value: object) -> bool:
-    """Whether `value` is an object that `attach` has made from cached values, and is still in its session."""
+    """Whether `value` is an object of a session that has cached values."""
     if not is_mapped(type(value)):
         return False
     state = loaded("sqlalchemy").inspect(value)
-    return state.session is not None and IS_ATTACHED in state.info
+    return state.session is not None and bool(cached_names(state))
 
 
 def _encodings(package: str) -> dict[str, Encoding]:

@@ -110,8 +110,9 @@ def _join(model, number):
 
 
 def _sql(session, model, number):
-    # SQLite has no such clause, and takes it as a comment.
-    clause = {"sqlite": "-- for update", "postgresql": "for\nno key update", "mysql": "for\nupdate"}[session.bind.name]
+    if session.bind.name == "sqlite":  # it has no such clause, so the test defines this function
+        return f"select get_lock({number})"
+    clause = {"postgresql": "for\nno key update", "mysql": "for\nupdate"}[session.bind.name]
     return f"select 1 from {base_of(model).__tablename__} where id = {number} {clause}"
 
 

@@ -112,6 +112,11 @@ def saved(session, query):
     return [tuple(row) for row in session.execute(sa.text(query))]
 
 
+def attach_in_a_post(session, given):
+    with serving("POST"):
+        return attach(session, given)
+
+
 def test_absent_rows_are_added_without_a_statement(session, post, statements):
     own = attach(session, post)
     ada, [bob] = own.author, own.fans
@@ -124,7 +129,7 @@ def test_absent_rows_are_added_without_a_statement(session, post, statements):
 
 
 def test_only_the_changes_of_the_result_are_saved(session, post):
-    own = attach(session, post)
+    own = attach_in_a_post(session, post)
     own.author.options["theme"] = "dark"
     own.fans.clear()
     own.author.posts.append(Post(id=3))
@@ -164,53 +169,6 @@ def test_a_collection_gets_the_objects_of_the_session(session, post):
     assert saved(session, "select title, credits from post, user where post.id = 2 and user.id = 2") == [("new", 0)]
 
 
-@pytest.fixture
-def third_post(engine, post):
-    """A post that the cached author lacks."""
-    with engine.begin() as connection:
-        connection.execute(sa.text("insert into post (id, title, author_id) values (3, 'c', 1)"))
-
-
-@pytest.mark.usefixtures("third_post")
-@pytest.mark.parametrize(
-    "statement",
-    [
-        "insert into user (id) values (1) on conflict (id) do update set story = ''",
-        "with due as (select id from user) update user set story = '' where id in due",
-        "select reserve(1)",
-    ],
-)
-def test_a_statement_that_may_hide_a_lock_corrects_the_collections(session, post, statement):
-    ada = attach(session, post.author)
-    session.connection().connection.create_function("reserve", 1, abs)
-    session.execute(sa.text(statement))
-    assert [each.id for each in ada.posts] == [1, 2, 3]
-
-
-@pytest.mark.usefixtures("third_post")
-def test_a_lock_corrects_a_collection_and_keeps_its_waiting_changes(session, post):
-    session.autoflush = False
-    ada = attach(session, post.author)
-    ada.posts[0].fans.add(ada)
-    ada.posts.pop()
-    ada.posts.append(Post(id=4))
-    with session.bind.begin() as connection:
-        connection.execute(likes.delete())
-    session.get(User, 1, with_for_update=True)
-    assert [each.id for each in ada.posts] == [1, 3, 4]
-    assert ada.posts[0].fans == {ada}
-    assert saved(session, "select id from post where author_id = 1") == [(1,), (3,), (4,)]
-    assert saved(session, "select * from likes") == [(1, 1)]
-
-
-def test_a_lock_corrects_an_object_that_has_moved_to_another_session(engine, session, post):
-    with orm.Session(engine) as earlier:
-        own = attach(earlier, post)
-    session.add(own)
-    session.get(User, 1, with_for_update=True).credits -= 1
-    assert saved(session, "select credits from user where id = 1") == [(109,)]
-
-
 def test_a_pending_row_wins(session, post):
     session.execute(sa.text("delete from post where id = 1"))
     session.add(pending := Post(id=1, title="again"))
@@ -227,39 +185,9 @@ def test_a_deleted_row_stays_deleted(session, post, how):
     if how == "before a savepoint":
         session.begin_nested()
     assert attach(session, post.author.posts[1]) is (second if how == "marked" else None)
-    assert [each.id for each in attach(session, post.author).posts] == [1]
-    assert [each.id for each in attach(session, post.author.posts)] == ([1, 2] if how == "marked" else [1])
+    for posts in attach(session, post.author).posts, attach(session, post.author.posts):
+        assert [each.id for each in posts] == ([1, 2] if how == "marked" else [1])
     assert saved(session, "select id from post") == [(1,)]
-
-
-@pytest.mark.parametrize("how", ["column", "relationship", "flushed"])
-def test_the_delete_of_a_cached_parent_spares_a_child_that_has_moved(session, post, how):
-    second, bob = session.get(Post, 2, options=[orm.lazyload(Post.author)]), session.get(User, 2)
-    if how == "column":
-        second.author_id = 2
-    else:
-        second.author = bob
-    if how == "flushed":
-        session.flush()
-    session.delete(attach(session, post.author))
-    assert saved(session, "select id, author_id from post") == [(2, 2)]
-
-
-LOCKS = {
-    "get": lambda session: session.get(User, 1, with_for_update=True),
-    "select": lambda session: session.execute(sa.select(User).filter_by(id=1).with_for_update()).scalar_one(),
-    "query": lambda session: session.query(User).filter_by(id=1).with_for_update().one(),
-}
-
-
-@pytest.mark.parametrize("lock", LOCKS)
-def test_a_later_lock_reads_the_database(session, post, statements, lock):
-    own = attach(session, post)
-    assert LOCKS[lock](session) is own.author
-    statements.clear()
-    own.author.credits -= 1
-    assert (own.title, [fan.credits for fan in own.fans], statements) == ("a", [20], [])
-    assert saved(session, "select credits from user where id = 1") == [(109,)]
 
 
 @pytest.mark.parametrize(
@@ -272,37 +200,14 @@ def test_a_later_lock_reads_the_database(session, post, statements, lock):
         ("update user set credits = credits + 5", 115),
     ],
 )
-@pytest.mark.parametrize("attaches_first", [False, True])
-def test_only_a_plain_read_leaves_the_cached_values(session, post, sql, credits, attaches_first):  # noqa: A002
-    own = attach(session, post) if attaches_first else None
+def test_only_a_transaction_of_plain_reads_gets_the_cached_values(session, post, sql, credits):  # noqa: A002
     session.execute(sa.text(sql))
-    assert (own or attach(session, post)).author.credits == credits
-
-
-def test_only_the_first_flush_costs_a_query_and_a_commit_none(session, statements):
-    ada = copied(session.get(User, 1))
-    for end, queries in [(session.commit, 0), (session.flush, 1)]:
-        session.close()
-        statements.clear()
-        own = attach(session, ada)
-        for number in range(1 + 2 * queries):
-            own.credits = 10 * queries + number
-            end()
-        assert sum(each.startswith("SELECT") for each in statements) == queries
+    assert attach(session, post).author.credits == credits
 
 
 def test_a_bulk_call_counts_as_a_write(session, post):
-    ada = attach(session, post).author
     session.bulk_update_mappings(User, [{"id": 1, "credits": 7}])
-    assert ada.credits == 7
-
-
-def test_the_rollback_to_a_savepoint_takes_back_what_was_read_in_it(session, post):
-    ada = attach(session, post).author
-    savepoint = session.begin_nested()
-    session.execute(sa.text("update user set credits = 0"))
-    savepoint.rollback()
-    assert ada.credits == 110
+    assert attach(session, post).author.credits == 7
 
 
 def test_a_lock_on_the_connection_from_before_the_session_counts(engine, post):
@@ -318,19 +223,11 @@ def test_a_row_that_a_statement_has_deleted_is_not_attached(session, post):
     assert [each.id for each in attach(session, post.author).posts] == [2]
 
 
-def test_a_lock_keeps_a_change_that_is_not_flagged_yet(session, post):
-    ada = attach(session, post).author
-    ada.labels.append("new")
-    LOCKS["get"](session)
-    orm.attributes.flag_modified(ada, "labels")
-    assert saved(session, "select labels from user where id = 1") == [('["new"]',)]
-
-
 def test_a_delete_spares_a_child_that_has_moved_since_it_was_cached(session, post):
     needed("crdtcache.contrib.sqlalchemy").follow_sessions()
     session.execute(sa.text("update post set author_id = 2 where id = 2"))
     session.commit()
-    session.delete(attach(session, post.author))
+    session.delete(attach_in_a_post(session, post.author))
     assert saved(session, "select id, author_id from post") == [(2, 2)]
 
 
@@ -341,59 +238,8 @@ def test_after_a_lock_only_results_with_rows_are_loaded_again(session, post):
     load.put({"posts": [1]}, "ids")
     session.get(User, 2)
     assert load("rows") != "loaded"
-    LOCKS["get"](session)
+    session.get(User, 1, with_for_update=True)
     assert (load("rows"), load("ids")) == ("loaded", {"posts": [1]})
-
-
-def test_an_async_session_refuses_to_write_from_an_outdated_copy(engine, session, post):
-    needed("aiosqlite")
-    aio = needed("sqlalchemy.ext.asyncio")
-
-    async def charge():
-        database = aio.create_async_engine(engine.url.set(drivername="sqlite+aiosqlite"))
-        async with aio.AsyncSession(database) as charging:
-            await charging.execute(sa.select(User.id).with_for_update())
-            attach(charging, post).author.credits -= 1
-            for _ in range(2):
-                with pytest.raises(orm.exc.StaleDataError, match="got an outdated User after this transaction"):
-                    await charging.commit()
-        await database.dispose()
-
-    asyncio.run(charge())
-    assert saved(session, "select credits from user where id = 1") == [(110,)]
-
-
-def test_a_refresh_with_a_lock_reads_the_database(session, post):
-    ada = attach(session, post).author
-    session.refresh(ada, with_for_update=True)
-    assert ada.credits == 110
-
-
-@pytest.mark.parametrize("autoflush", [True, False])
-def test_a_later_lock_loses_no_change(session, post, autoflush):
-    session.autoflush = autoflush
-    own = attach(session, post)
-    own.title, own.author.story, options = "new", "short", own.author.options
-    LOCKS["select"](session)
-    options["theme"] = "dark"
-    assert saved(session, "select title, story, options from post, user where post.id = 1 and user.id = 1") == [
-        ("new", "short", '{"theme": "dark"}')
-    ]
-
-
-@pytest.mark.parametrize("loader", [orm.lazyload, orm.joinedload])
-def test_a_later_lock_finds_the_new_parent(session, post, loader):
-    session.execute(sa.text("update post set author_id = 2"))
-    own = attach(session, post)
-    assert session.get(Post, 1, with_for_update=True, options=[loader(Post.author)]) is own
-    assert own.author.id == 2
-
-
-def test_a_failed_lock_leaves_the_cached_values(session, post, statements):
-    own = attach(session, post)
-    with pytest.raises(sa.exc.OperationalError):
-        session.execute(sa.select(User).where(sa.text("nonsense")).with_for_update())
-    assert (own.author.credits, len(statements)) == (10, 1)
 
 
 def test_an_attached_row_does_not_return_to_the_cache_as_a_fresh_result(engine, session, post):
@@ -444,7 +290,7 @@ def test_the_object_of_another_session_stays_there(engine, session, is_expired):
 
 def test_one_copy_serves_two_sessions(engine, session, post):
     with orm.Session(engine) as other:
-        one, two = attach(session, post), attach(other, post)
+        one, two = attach_in_a_post(session, post), attach(other, post)
         one.author.options["theme"] = "dark"
         assert (two.author.options, list(other.dirty)) == ({}, [])
 
@@ -463,95 +309,6 @@ def change(engine, statement):
         connection.exec_driver_sql(statement)
 
 
-@pytest.mark.parametrize("autoflush", [False, True])
-@pytest.mark.parametrize("locks", [False, True])
-def test_assigning_the_cached_value_saves_it(engine, session, post, locks, autoflush):
-    change(engine, "update post set author_id = 2 where id = 1")
-    session.autoflush = autoflush
-    own = attach(session, post)
-    ada = own.author
-    ada.credits = 10
-    own.author = ada
-    if locks:
-        session.get(User, 1, with_for_update=True)
-    assert saved(session, "select credits from user where id = 1") == [(10,)]
-    assert saved(session, "select author_id from post where id = 1") == [(1,)]
-
-
-def test_assigning_the_current_value_writes_nothing(session, post, statements):
-    attach(session, post).title = "a"
-    session.commit()
-    assert [text.split()[0] for text in statements] == ["SELECT"]
-
-
-def test_a_container_that_is_held_across_a_lock_stays_that_of_its_object(engine, session, post):
-    change(engine, """update user set options = '{"a": 1}', labels = '[1]'""")
-    ada = attach(session, post.author)
-    options = ada.options
-    labels = ada.labels
-    session.get(User, 1, with_for_update=True)
-    assert not session.dirty
-    options["b"] = 2
-    labels.append(2)
-    orm.attributes.flag_modified(ada, "labels")
-    assert saved(session, "select options, labels from user where id = 1") == [('{"a": 1, "b": 2}', "[1, 2]")]
-    assert post.author.labels == []
-
-
-def test_a_flush_corrects_collections(engine, session):
-    with orm.Session(engine) as first:
-        unfiltered = [orm.selectinload(User.posts), orm.with_expression(User.rank, User.id + 1)]
-        cached = copied(first.get(User, 1, options=unfiltered))
-    change(engine, "insert into post (id, title, author_id) values (3, 'c', 1)")
-    ada = attach(session, cached)
-    ada.story = "busy"
-    session.flush()
-    assert [each.id for each in ada.posts] == [1, 2, 3]
-
-
-@pytest.mark.parametrize("is_hit", [False, True])
-@pytest.mark.parametrize("form", ["and_", "contains_eager", "criteria"])
-def test_a_flush_keeps_the_filter_of_a_collection(session, form, is_hit):
-    options = {
-        "and_": [orm.selectinload(User.posts.and_(Post.id == 2))],
-        "contains_eager": [orm.contains_eager(User.posts)],
-        "criteria": [orm.selectinload(User.posts), orm.with_loader_criteria(Post, Post.id == 2)],
-    }
-    [loaded] = session.query(User).join(User.posts).filter(Post.id == 2).options(*options[form]).all()
-    if is_hit:
-        session.close()
-        loaded = copied(loaded)
-    ada = attach(session, loaded)
-    ada.story = "busy"
-    session.flush()
-    assert [each.id for each in ada.posts] == [2]
-
-
-@pytest.mark.parametrize("is_overtaken", [False, True])
-def test_a_lock_leaves_inserted_and_deleted_members_to_the_caller(session, post, is_overtaken):
-    ada = attach(session, post.author)
-    second = ada.posts[1]
-    session.delete(second)
-    session.add(Post(id=4, title="d", author_id=1))
-    session.flush()
-    if is_overtaken:
-        session.execute(sa.text("insert into post (id, title, author_id) values (3, 'c', 1)"))
-    session.get(User, 1, with_for_update=True)
-    ada.posts.remove(second)
-    assert [each.id for each in ada.posts] == ([1, 3] if is_overtaken else [1])
-
-
-@pytest.mark.parametrize("locks_first", [False, True])
-def test_an_object_that_is_merged_into_another_session_is_read_again(engine, session, post, locks_first):
-    with orm.Session(engine) as first:
-        attached = attach(first, post.author)
-    locked = session.get(User, 1, with_for_update=True) if locks_first else None
-    ada = session.merge(attached, load=False)
-    assert ada is (locked or session.get(User, 1, with_for_update=True))
-    ada.credits -= 1
-    assert saved(session, "select credits from user where id = 1") == [(109,)]
-
-
 def test_wrong_arguments_are_named(session, post):
     with pytest.raises(ConfigError, match=r"Post that has no row in the database: use session.add"):
         attach(session, Post(id=9))
@@ -563,14 +320,13 @@ def test_wrong_arguments_are_named(session, post):
 
 def test_a_scoped_session(engine, post):
     scoped = orm.scoped_session(orm.sessionmaker(engine))
-    attach(scoped, post).title = "new"
+    attach_in_a_post(scoped, post).title = "new"
     assert saved(scoped, "select title from post where id = 1") == [("new",)]
     scoped.remove()
 
 
 @pytest.mark.parametrize("is_scoped", [False, True])
-@pytest.mark.parametrize("locks_first", [False, True])
-def test_an_async_session(engine, session, post, is_scoped, locks_first):
+def test_an_async_session(engine, session, post, is_scoped):
     needed("aiosqlite")
     aio = needed("sqlalchemy.ext.asyncio")
 
@@ -578,9 +334,8 @@ def test_an_async_session(engine, session, post, is_scoped, locks_first):
         database = aio.create_async_engine(engine.url.set(drivername="sqlite+aiosqlite"))
         make = orm.sessionmaker(database, class_=aio.AsyncSession)
         session = aio.async_scoped_session(make, asyncio.current_task) if is_scoped else make()
-        own = None if locks_first else attach(session, post)
-        ada = await session.get(User, 1, with_for_update=True)
-        own = own or attach(session, post)
+        ada = await session.get(User, 1)
+        own = attach(session, post)
         assert (own.author, own.title, len(own.fans)) == (ada, "a", 1)
         ada.credits -= 1
         await session.commit()
@@ -605,7 +360,7 @@ def test_sqlmodel(engine):
         session.commit()
         copy = copied(session.get(Hero, 1))
     with sqlmodel.Session(engine) as session:
-        own = attach(session, copy)
+        own = attach_in_a_post(session, copy)
         assert session.exec(sqlmodel.select(Hero).with_for_update()).one() is own
         own.name = "Bob"
         assert (own.model_dump(), copy.name) == ({"id": 1, "name": "Bob"}, "Ada")
@@ -615,14 +370,10 @@ def test_sqlmodel(engine):
 
 def test_a_dynamic_relationship_of_an_attached_object_can_be_changed(engine, post):
     with orm.Session(engine) as session:
-        own = attach(session, post)
+        own = attach_in_a_post(session, post)
         own.votes.append(Vote())
         assert attach(session, post) is own
-        session.flush()
-        session.execute(sa.insert(Post).values(id=3, title="c", author_id=1))
-        session.get(User, 1, with_for_update=True)
         assert own.votes.count() == 1
-        assert [each.id for each in own.author.posts] == [1, 2, 3]
 
 
 @pytest.mark.parametrize("passed", [copied, lambda post: post])

@@ -1,8 +1,8 @@
 """Seeded programs leave the same database and raise the same errors with `attach` as with plain SQLAlchemy.
 
-A GET or job with a stale cache locks each row before it computes from it. A POST keeps no such rule, and other sessions
-change its rows and collections while it runs. A job with a sync session need not lock either. ATTACH_SEEDS sets the
-number of seeds.
+A GET and an async job may instead be refused. The database is then as if the program had ended there. They change rows
+without care, but lock before they copy a value to another row. A POST and a sync job are never refused, and other
+sessions change their rows and collections while they run. ATTACH_SEEDS sets the number of seeds.
 """
 
 import asyncio
@@ -13,7 +13,7 @@ from contextlib import nullcontext, suppress
 
 import pytest
 
-from crdtcache import Node
+from crdtcache import ConfigError, Node
 from tests.extras import needed
 from tests.system.transactions.serving import serving
 
@@ -21,7 +21,6 @@ sa = needed("sqlalchemy")
 orm = needed("sqlalchemy.orm")
 aio = needed("sqlalchemy.ext.asyncio")
 contrib = needed("crdtcache.contrib.sqlalchemy")
-watcher = needed("crdtcache.contrib._sqlalchemy.watcher")
 shop = needed("tests.system.transactions.shop")
 
 # The lock "join" of a firm is such a product on purpose.
@@ -29,7 +28,7 @@ pytestmark = pytest.mark.filterwarnings("ignore:SELECT statement has a cartesian
 
 SEEDS = int(os.environ.get("ATTACH_SEEDS", "12"))
 COMPUTING = ["charge", "charge", "note", "annotate", "update", "undo"]
-OTHERS = ["get", "get", "lock", "lock", "flush", "drop", "commit", "rollback", "bonus", "race"]
+OTHERS = ["get", "get", "get", "lock", "flush", "drop", "commit", "rollback", "bonus", "race"]
 #: These need no lock before them. Each gets a transaction of its own.
 UNLOCKED = ["reset", "annotate", "flush_as_lock", "merge", "add_order"]
 OF_REQUESTS = [*COMPUTING, "get", "get", "lock", "flush", "drop", "commit", "rollback", "bonus", "reset", "note"]
@@ -50,11 +49,13 @@ def plan(seed):
     for _ in range(draw.randint(3, 9)):
         row = draw.choice(rows)
         names = [draw.choice(COMPUTING + OTHERS)]
-        if is_stale and names[0] in (*COMPUTING, "bonus", "race"):
+        if is_stale and (names[0] in ("note", "race") or draw.random() < 0.4):
             before = draw.choice([["get", "lock"], ["lock"], ["get", "drop", "lock"], ["lock_between"]])
             names = [*before, draw.choice([*COMPUTING, "bonus"])]
+        if names == ["race"]:
+            names = ["see_wallet", "race", "charge_as_seen"]
         steps += [(name, row, draw.choice(sorted(shop.LOCKS))) for name in names]
-    for name in draw.sample(UNLOCKED, draw.randint(0, 2)):
+    for name in draw.sample(UNLOCKED, draw.choice([0, 0, 1])):
         steps[:0] = [(name, draw.choice(rows), draw.choice(sorted(shop.LOCKS))), ("close", None, None)]
     options = {"autoflush": draw.random() < 0.7, "expire_on_commit": draw.random() < 0.5}
     return is_stale, [row for row in rows if draw.random() < 0.85], options, steps
@@ -86,6 +87,7 @@ class Program:
         self.held = {}
         self.receipts = 0
         self.lock_form = None
+        self.refused_at = None
 
         async def load(model, number):
             return await self.call(lambda session: session.execute(shop.query(model, number)).scalar_one())
@@ -98,14 +100,17 @@ class Program:
         return function(self.session, *arguments)
 
     async def run(self, steps):
-        """The errors, each with the number of its step."""
+        """The errors, each with the number of its step. A refusal ends the program."""
         errors = []
-        for number, (name, row, self.lock_form) in enumerate([*steps, ("commit", None, None)]):
+        for number, (name, row, self.lock_form) in enumerate(steps):
             try:
                 await getattr(self, name)(row)
             except orm.exc.StaleDataError:
                 errors.append((number, "StaleDataError"))
                 await self.rollback(row)
+            except ConfigError:
+                self.refused_at = number
+                break
         return errors
 
     def hold(self, row, loaded):
@@ -125,8 +130,6 @@ class Program:
 
     async def lock_between(self, row):
         loaded = await self.load(*row)
-        if self.is_async:  # it refuses an outdated copy from before the lock, as test_attach.py shows
-            self.hold(row, loaded)
         await self.lock(row)
         self.hold(row, loaded)
 
@@ -193,15 +196,18 @@ class Program:
         await self.call(lambda _: savepoint.rollback())
         await self.drop(row)
 
-    async def race(self, row):
-        """Compute from a wallet that another session changes meanwhile, and lock another row before the flush."""
+    async def see_wallet(self, row):
         await self.rollback(row)
-        wallet = await self.get((shop.Wallet, 1))
-        seen = wallet.amount
+        self.seen = (await self.get((shop.Wallet, 1))).amount
+
+    async def race(self, _row):
         await self.call(run_apart, ["update shop_wallet set amount = amount + 9, version = version + 1 where id = 1"])
         self.invalidate()
+
+    async def charge_as_seen(self, row):
+        """Compute from a wallet that another session has changed meanwhile, and lock another row before the flush."""
         await self.lock((shop.Wallet, 2) if row[0] is shop.Wallet else row)
-        wallet.amount = seen - 1
+        self.held[shop.Wallet, 1].amount = self.seen - 1
         await self.flush(row)
 
     async def flush(self, _row):
@@ -237,7 +243,7 @@ class Request(Program):
 
     async def run(self, steps):
         answer = []
-        for name, row, self.lock_form in [*steps, ("commit", None, None)]:
+        for name, row, self.lock_form in steps:
             try:
                 await getattr(self, name)(row)
                 answer.append(await self.call(lambda _: [shop.describe(each) for each in self.held.values()]))
@@ -297,18 +303,10 @@ class Request(Program):
             await self.call(run_apart, [timeout, shop.MEDDLING[self.lock_form]])
 
 
-class CarelessJob(Request):
-    """A job that computes without locks. Nobody meddles, because only with `attach` would a lock show that."""
+class SyncJob(Request):
+    """Its cached function hits, and `attach` reads the rows."""
 
     method = None
-
-    async def meddle(self, _row):
-        pass
-
-    async def take_over(self, row):
-        """Append no member twice. A plain list would keep both, and a lock reads it again."""
-        if await self.own((shop.Order, 3)) not in (await self.account(row)).orders:
-            await super().take_over(row)
 
 
 def run_apart(session, statements):
@@ -321,7 +319,8 @@ def dump(session):
     return [session.execute(table.select().order_by(table.c.id)).all() for table in shop.Base.metadata.sorted_tables]
 
 
-async def outcome(kind, engine, seed, cache):
+async def outcome(kind, engine, seed, cache, end=None):
+    """The step at which the program was refused, its answer, and the database. It runs the steps before `end`."""
     is_stale, cached_rows, options, steps = kind.plan(seed)
     program = kind(engine, options, cache, is_stale=is_stale)
     try:
@@ -333,11 +332,9 @@ async def outcome(kind, engine, seed, cache):
         await program.call(run_apart, shop.OUTDATE if is_stale else [])
         gc.disable()  # a collection takes rows out of the session, so only the plan may start one
         with serving(kind.method) if kind.method else nullcontext():
-            return await program.run(steps), await program.call(dump)
-    except sa.exc.SQLAlchemyError as error:
-        if cache is None:
-            raise
-        return repr(error)
+            answer = await program.run([*steps, ("commit", None, None)][:end])
+        await program.rollback(None)
+        return program.refused_at, answer, await program.call(dump)
     finally:
         gc.enable()
         await program.call(orm.Session.close)
@@ -349,18 +346,21 @@ async def differences(kind, url):
     if engine.name == "sqlite":
         pool = engine.sync_engine.pool if is_async else engine.pool
         sa.event.listen(pool, "connect", lambda connection, _: connection.cursor().execute("pragma synchronous = off"))
+        sa.event.listen(pool, "connect", lambda connection, _: connection.create_function("get_lock", 1, abs))
     admin = Program(engine, {}, None, is_stale=False)
     await admin.call(lambda session: shop.Base.metadata.create_all(session.bind))
     found = {}
+    refused = 0
     try:
         for seed in range(SEEDS):
-            plain = await outcome(kind, engine, seed, None)
-            cached = await outcome(kind, engine, seed, Node())
+            refused_at, *cached = await outcome(kind, engine, seed, Node())
+            _, *plain = await outcome(kind, engine, seed, None, end=refused_at)
+            refused += refused_at is not None
             if cached != plain:
                 found[seed] = f"{kind.plan(seed)}\nplain:  {plain}\ncached: {cached}"
     finally:
         await admin.call(lambda session: session.bind.dispose())
-    return found
+    return found, refused
 
 
 MARIADB = pytest.param("pymysql", marks=pytest.mark.long)
@@ -369,22 +369,28 @@ DRIVERS = [*SYNC_DRIVERS, "aiosqlite", "asyncpg"]
 
 
 @pytest.mark.parametrize("driver", DRIVERS)
-@pytest.mark.parametrize("kind", [Get, Program], ids=["GET", "job"])
-def test_a_caller_that_locks_ends_as_it_does_without_the_cache(kind, driver, request, tmp_path):
-    compare(kind, driver, request, tmp_path)
+def test_a_get_ends_as_it_does_without_the_cache_or_is_refused(driver, request, tmp_path):
+    assert 0 < compare(Get, driver, request, tmp_path) < SEEDS
+
+
+@pytest.mark.parametrize("driver", ["aiosqlite", "asyncpg"])
+def test_so_does_an_async_job(driver, request, tmp_path):
+    assert 0 < compare(Program, driver, request, tmp_path) < SEEDS
 
 
 @pytest.mark.parametrize("driver", SYNC_DRIVERS)
-def test_so_does_a_sync_job_that_locks_nothing_first(driver, request, tmp_path):
-    compare(CarelessJob, driver, request, tmp_path)
+@pytest.mark.parametrize("kind", [Program, SyncJob])
+def test_a_sync_job_is_never_refused(kind, driver, request, tmp_path):
+    assert compare(kind, driver, request, tmp_path) == 0
 
 
 @pytest.mark.parametrize("driver", DRIVERS)
 def test_a_request_that_may_write_ends_as_it_does_without_the_cache(driver, request, tmp_path):
-    compare(Request, driver, request, tmp_path)
+    assert compare(Request, driver, request, tmp_path) == 0
 
 
 def compare(kind, driver, request, tmp_path):
+    """Fail if a program differs. Returns the number of those that were refused."""
     needed("sqlite3" if driver == "pysqlite" else driver)
     contrib.follow_sessions()
     if driver.endswith("sqlite"):
@@ -393,6 +399,7 @@ def compare(kind, driver, request, tmp_path):
         url = request.getfixturevalue("mariadb")
     else:
         url = f"postgresql+{driver}://postgres@/postgres?host={request.getfixturevalue('postgres')}"
-    found = asyncio.run(differences(kind, url))
+    found, refused = asyncio.run(differences(kind, url))
     if found:
         pytest.fail(f"{len(found)} of {SEEDS} seeds differ: {list(found)}\n{min(found.values(), key=len)}")
+    return refused

@@ -14,7 +14,7 @@ from crdtcache import Node
 from crdtcache.process.request_scope import RequestScope
 from tests.extras import needed
 from tests.system.transactions.serving import serving
-from tests.system.transactions.test_attach import Post, User, attach, change, copied, engine, orm, sa
+from tests.system.transactions.test_attach import Post, User, attach, change, copied, engine, orm
 from tests.system.transactions.test_attach_compared import contrib
 
 __all__ = ["engine"]
@@ -36,10 +36,9 @@ def run(*arguments):
 )
 def test_only_a_get_makes_no_query(site, options):
     needed(site), needed("aiosqlite")
-    report, log = run("-m", "tests.system.transactions.sites", site, *options.split())
+    report, _ = run("-m", "tests.system.transactions.sites", site, *options.split())
     for name, outcome in report.items():
         assert outcome == ([CACHED, False] if name.startswith("GET") else [CURRENT, True]), name
-    assert "attach() has returned cached values" not in log
 
 
 @pytest.fixture(autouse=True)
@@ -135,7 +134,8 @@ def test_an_object_that_an_earlier_request_has_left_in_the_session_is_read_at_on
         own = attach(session, ada)
     with serving("POST"):
         assert attach(session, ada) is own
-    assert own.credits == 110
+        session.get(User, 1, with_for_update=True).credits -= 1
+    assert own.credits == 109
 
 
 def test_a_filtered_collection_keeps_its_filter(engine, session):
@@ -145,45 +145,6 @@ def test_a_filtered_collection_keeps_its_filter(engine, session):
     with serving("POST"):
         own = attach(session, cached)
     assert (own.credits, [each.id for each in own.posts]) == (110, [2])
-
-
-@pytest.fixture
-def _in_a_get():
-    with serving("GET"):
-        yield
-
-
-@pytest.mark.usefixtures("_in_a_get")
-@pytest.mark.parametrize("is_hit", [False, True])
-@pytest.mark.parametrize("locks", [False, True])
-def test_a_get_keeps_the_change_of_a_collection_that_it_holds(engine, session, ada, is_hit, locks):
-    own = attach(session, ada if is_hit else session.get(User, 1, options=[orm.selectinload(User.posts)]))
-    change(engine, "insert into post (id, author_id) values (3, 1)")
-    own.story = "busy"
-    query = session.query(Post).filter_by(id=1)
-    own.posts.remove((query.with_for_update() if locks else query).one())
-    session.commit()
-    assert [each.id for each in own.posts] == [2, 3]
-
-
-@pytest.mark.usefixtures("_in_a_get")
-@pytest.mark.parametrize(("is_hit", "through"), [(False, iter), (False, list), (True, iter)])
-@pytest.mark.parametrize("lock", [sa.select(Post.id).with_for_update(), sa.update(Post).values(title="sold")])
-def test_a_get_clears_only_the_members_that_it_has_worked_through(engine, session, ada, is_hit, through, lock):
-    own = attach(session, ada if is_hit else session.get(User, 1, options=[orm.selectinload(User.posts)]))
-    change(engine, "insert into post (id, author_id) values (3, 1)")
-    for post in through(own.posts):
-        session.execute(lock.where(Post.id == post.id))
-    own.posts.clear()
-    session.commit()
-    assert [each.id for each in own.posts] == [3]
-
-
-def test_after_a_miss_the_lock_of_a_row_still_corrects_its_collections(engine, session):
-    own = attach(session, session.get(User, 1, options=[orm.selectinload(User.posts)]))
-    change(engine, "insert into post (id, author_id) values (3, 1)")
-    session.get(User, 1, with_for_update=True)
-    assert [each.id for each in own.posts] == [1, 2, 3]
 
 
 @pytest.mark.parametrize(
@@ -196,22 +157,16 @@ def test_after_a_miss_the_lock_of_a_row_still_corrects_its_collections(engine, s
         ({"REQUEST_METHOD": "GET", "HTTP_SEC_WEBSOCKET_KEY": "key"}, 110),
     ],
 )
-def test_only_a_get_or_head_has_the_cached_row_and_a_lock_corrects_each(engine, session, ada, scope, credits):  # noqa: A002
+def test_only_a_get_or_head_has_the_cached_row(session, ada, scope, credits):  # noqa: A002
     with serving(scope):
-        own = attach(session, ada)
-        assert own.credits == credits
-        change(engine, "update user set credits = 500")
-        session.execute(sa.select(User.id).with_for_update()).all()
-        assert own.credits == 500
+        assert attach(session, ada).credits == credits
 
 
-def test_a_job_hits_but_reads_its_row_and_reads_it_again_after_a_lock(engine, session, ada):
+def test_a_job_hits_but_reads_its_row(session, ada):
     with serving("POST"):
         pass  # as a test that has made a request before
     own = attach(session, cached_with(ada)())
     assert own.credits == 110
-    change(engine, "update user set credits = 500")
-    assert session.scalars(sa.select(User).filter_by(id=1).with_for_update()).one().credits == 500
 
 
 @pytest.mark.parametrize("method", ["GET", "POST"])
@@ -241,15 +196,6 @@ def test_a_thread_with_the_request_of_a_finished_get_of_flask_takes_no_cached_ro
     assert app.test_client().get("/").text == "10"
     with ThreadPoolExecutor() as pool:
         assert pool.submit(jobs[0]).result() == "110"
-
-
-def test_an_async_job_is_told_once_that_its_row_is_cached(engine, ada, caplog):
-    needed("aiosqlite")
-    aio = needed("sqlalchemy.ext.asyncio")
-    needed("crdtcache.contrib._sqlalchemy.attaching")._warn_of_cached_rows.cache_clear()
-    database = aio.create_async_engine(engine.url.set(drivername="sqlite+aiosqlite"))
-    assert [attach(aio.AsyncSession(database), ada).credits for _ in range(2)] == [10, 10]
-    assert caplog.text.count("attach() has returned cached values outside a GET") == 1
 
 
 FIRST_USE = """

@@ -46,7 +46,7 @@ with orm.Session(engine) as session:
 
 
 @pytest.mark.sampled
-@pytest.mark.parametrize("part", ["_for_update_arg", "_sa_event_merge_wo_load", "_with_options", "invoked_statement"])
+@pytest.mark.parametrize("part", ["_for_update_arg", "_with_options", "invoked_statement"])
 def test_without_a_part_of_sqlalchemy_no_row_is_cached(part, tmp_path):
     needed("sqlalchemy")
     output, log = without(part, "sqlalchemy", SHOP + LOCK_AND_FILTER, tmp_path, f"{part}_renamed")

@@ -7,8 +7,7 @@ from contextlib import nullcontext, suppress
 
 import pytest
 
-from crdtcache import MISSING, Node
-from crdtcache.loading.transactions import changed_copies
+from crdtcache import MISSING, ConfigError, Node
 from crdtcache.testing import FakeClock
 from tests.extras import needed
 from tests.system.transactions.test_deferred import status
@@ -319,29 +318,14 @@ def test_a_request_is_in_the_transaction_of_its_test_only_if_it_uses_it(sessions
 
 @pytest.fixture
 def copy(sessions, cache):
-    changed_copies._warn.cache_clear()
     with sessions() as session:
         cache["item"] = session.get(Item, 1)
     return cache["item"]
 
 
-@pytest.mark.parametrize("cure", [None, "attach", "merge first", "merge", "add"])
-def test_a_commit_warns_exactly_if_it_loses_the_change_of_a_copy(sessions, copy, caplog, cure):
-    with sessions.begin() as session:
-        item = session.merge(copy, load=False) if cure == "merge first" else copy
-        if cure == "attach":
-            item = needed("crdtcache.contrib.sqlalchemy").attach(session, copy)
-        item.price = 8
-        if cure in ("merge", "add"):
-            getattr(session, cure)(item)
-    with sessions() as session:
-        assert session.get(Item, 1).price == (8 if cure else 7)
-    assert caplog.text.count("a change of Item.price") == (0 if cure else 1)
-
-
-def test_a_commit_warns_of_a_change_in_a_dependency(sessions, copy, caplog):
+def test_a_commit_refuses_the_change_of_a_copy_in_a_dependency(sessions, copy):
     fastapi = needed("fastapi")
     app = fastapi.FastAPI(dependencies=[fastapi.Depends(lambda: setattr(copy, "price", 8))])
     app.put("/")(lambda: sessions().commit())
-    assert status(app, "PUT", "/") == 200
-    assert "obj = attach(session, obj)" in caplog.text
+    with pytest.raises(ConfigError, match=r"change of Item\.price"):
+        status(app, "PUT", "/")
