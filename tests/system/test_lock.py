@@ -27,6 +27,21 @@ def nodes():
             yield first, second, follower
 
 
+@pytest.mark.parametrize("clearer", range(3))
+@pytest.mark.parametrize("holder", range(3))
+def test_a_clear_leaves_a_held_lock(nodes, holder, clearer):
+    def take(node):
+        with node.lock("report", timeout=0):
+            pass
+
+    with nodes[holder].lock("report", ttl=None) as held, ThreadPoolExecutor(1) as other:
+        nodes[clearer].clear()
+        for node in nodes:
+            assert isinstance(other.submit(take, node).exception(), LockError)
+        assert held.owned()
+    take(nodes[clearer])
+
+
 def test_threads_and_tasks_of_all_nodes_take_turns(nodes):
     turns = []
 

@@ -42,6 +42,7 @@ from crdtcache.core.entry import (
     Key,
     Value,
     Version,
+    cleared,
     is_key,
     is_pinned,
     live_entry,
@@ -50,7 +51,7 @@ from crdtcache.core.entry import (
     value_hash,
     version_of,
 )
-from crdtcache.core.map.internal_keys import RESERVED, begins_with
+from crdtcache.core.map.internal_keys import RESERVED, begins_with, is_lock
 from crdtcache.core.map.load_order import following, is_presumed
 from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.core.wire.regional import key_region
@@ -127,6 +128,7 @@ class Reservations:
         lwwmap.on_note = self._index
         lwwmap.on_displaced = self._protect
         lwwmap.on_beaten = self._note_beaten
+        lwwmap.on_cleared = self._keep_locks
 
     def note_win(self, key: Key, stamp: int) -> None:
         """Protect the entry of `key` that this replica wrote at `stamp`, because it has won its election."""
@@ -295,16 +297,41 @@ class Reservations:
 
     def _restore(self, key: Key, winner: Version, expires_at: int, reading: Reading) -> None:
         """Restore (Q3) the value of an own winner, for lookups and for replicas that know no reservations."""
-        lwwmap = self._map
         displaced = self._displaced.get(winner)
-        if displaced is None or winner.origin != lwwmap.origin:
-            return
+        if displaced is not None and winner.origin == self._map.origin:
+            version = self._add_again(key, displaced.value, expires_at, reading)
+            self._displaced[winner] = displaced._replace(version=version)
+
+    def _add_again(self, key: Key, value: Value, expires_at: int, reading: Reading) -> Version:
+        """Write a winner's value as an `add` that follows the latest change of `key`."""
+        lwwmap = self._map
         lwwmap.clock.issue(reading.wall_ms)
         stamp = lwwmap.clock.pin()
         as_of = max(following(lwwmap.loads.latest(key)), self._backdated(stamp))
-        entry = live_entry(stamp, winner.origin, expires_at, displaced.value, as_of)
-        self._displaced[winner] = displaced._replace(version=version_of(entry))
+        entry = live_entry(stamp, lwwmap.origin, expires_at, value, as_of)
         lwwmap.write(key, entry, lwwmap.table.entries.get(key), reading)
+        return version_of(entry)
+
+    def _keep_locks(self, former_clear: tuple[int, int], reading: Reading) -> None:
+        """Write the locks again that have won here, and were held until the clear (D5) that has just come.
+
+        A holder finds the new entry by its secret. A rival cannot miss it, as it cannot miss a reservation.
+        """
+        lwwmap = self._map
+        for key in filter(is_lock, dict.fromkeys([*self._wins, *self._winners])):
+            removal = max(former_clear, lwwmap.clears.namespace_version(key))
+            for entry, value in self._holdings(key):
+                was_held = not (cleared(entry, removal) or _has_expired(entry, reading))
+                if was_held and cleared(entry, lwwmap.context.clear_version):
+                    self._wins[key] = self._add_again(key, value, entry[EXPIRES], reading).stamp
+
+    def _holdings(self, key: Key) -> list[tuple[Entry, Value]]:
+        """The entry or the reservation of each winner of `key` that this replica has elected, and its value."""
+        entry = self._map.table.entries.get(key)
+        if entry is not None and entry[STATE] == LIVE and entry[:2] == (self._wins.get(key), self._map.origin):
+            return [(entry, entry[VALUE])]
+        own = [winner for winner in self._winners.get(key, ()) if winner in self._displaced]
+        return [(found, self._displaced[winner].value) for winner in own if (found := self._entry_of(winner))]
 
     def _backdated(self, stamp: int) -> int:
         """The earliest `as_of` that a write at `stamp` may have. Rule: "long loads" (A2)."""

@@ -93,10 +93,9 @@ def test_a_reservation_outlasts_the_replica_that_wrote_it(cluster):
     "remove",
     [
         lambda node: node.delete("__lock__:job:1"),
-        lambda node: node.clear(),
         lambda node: node.namespace("__lock__").clear(),
     ],
-    ids=["delete", "clear", "clear of a namespace"],
+    ids=["delete", "clear of a namespace"],
 )
 def test_a_removal_frees_the_key_in_all_regions(cluster, remove):
     with pytest.raises(LockNotOwnedError), cluster[0].lock("job:1", ttl=None) as held:  # noqa: PT012
@@ -108,6 +107,33 @@ def test_a_removal_frees_the_key_in_all_regions(cluster, remove):
         cluster.advance(1)
         assert not held.owned()
         assert is_free(cluster[2])
+
+
+@pytest.mark.parametrize("clearer", range(3))
+@pytest.mark.parametrize("has_rival", [False, True])
+def test_clears_leave_a_held_lock_and_end_a_code(cluster, clearer, has_rival):
+    assert cluster[0].add("code", "used", ttl=60, confirm="region")
+    with ExitStack() as blocks:
+        held = [blocks.enter_context(cluster[0].lock("job:1", ttl=None))]
+        cluster.advance(0.1)
+        if has_rival:
+            held.append(blocks.enter_context(cluster[2].lock("job:1", ttl=None)))
+        heal(cluster)
+        for _ in range(2):
+            cluster[clearer].clear()
+            assert not any(map(is_free, cluster[:2]))
+            heal(cluster)
+            assert not any(map(is_free, cluster))
+            assert all(each.owned() for each in held)
+    heal(cluster)
+    assert "code" not in cluster[1]
+    assert is_free(cluster[1])
+
+
+def test_a_clear_revives_no_lock(cluster):
+    assert is_free(cluster[0])
+    cluster[0].clear()
+    assert is_free(cluster[0])
 
 
 def test_an_add_after_a_delete_is_no_conflict_even_if_only_the_add_arrives(cluster):
