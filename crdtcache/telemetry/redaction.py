@@ -1,4 +1,11 @@
-"""Shortens the parts of a key that look like a token, so that overviews, logs and spans show no secret.
+"""Keeps the secrets in keys out of logs, overviews and spans.
+
+A log is kept, and read by many. So it shows only the first part of a key:
+
+>>> first_part("redeem:ada@example.com:481516"), for_log("no row for 'cart:ada'")
+('redeem:…', "no row for 'cart:…'")
+
+An overview must tell hot keys apart. So it shortens only the parts that look like a token:
 
 >>> without_tokens(":1:django.contrib.sessions.cachek3j2h4k5j6h7q8w9e0r1t2y3u4i5o6p7")
 ':1:django.contrib.sessions.cachek3…'
@@ -13,7 +20,9 @@ a word now and then, so whatever follows the prefix of a session is shortened in
 'session:m…'
 """
 
+import hashlib
 import re
+import secrets
 from functools import lru_cache
 from typing import Any, Final
 
@@ -41,6 +50,13 @@ _KEY: Final = re.compile(r"""(?:(?<=[(\[]['"])[^\s'"]+['"], b?['"]?)?[^\s'"]+"""
 # What comes before the token in a session's key, as patterns. Adapters add the prefixes that a site has configured.
 _USUAL_SESSIONS: Final = (r"django\.contrib\.sessions\.(?=cache|$)", r"""(?i:sessions?)(?::|['"], b?['"]?)""")
 
+# The first part of a key, with the version that Django may put before it.
+_FIRST_PART: Final = re.compile(r"(?::\d+:)?+[^:]*:")
+# A key of several parts within a text. A URL and a template are none.
+_KEY_WITH_PARTS: Final = re.compile(r"""(?<![^\s'"(\[=])(?::\d+:)?[^\W\d][^\s:'"]*+:(?!//)[^\s'"{]++(?!{)""")
+# Without a salt, a code of six digits could be found from its digest.
+_SALT: Final = secrets.token_bytes(16)
+
 # These belong to the process and not to a node, because its log does.
 _session_prefixes: dict[str, None] = {}
 
@@ -53,6 +69,19 @@ def note_session_prefix(prefix: str) -> None:
 def session_prefixes() -> list[str]:
     """The prefixes that were noted. A node tells them to the process that shows its keys."""
     return list(_session_prefixes)
+
+
+def first_part(key: object) -> str:
+    """What a log shows of `key`. A key in one part may be a token, and gives a digest that holds in this process."""
+    text = f"{key[0]}:" if isinstance(key, tuple) and len(key) > 1 and isinstance(key[0], str) else key
+    if isinstance(text, str) and (found := _FIRST_PART.match(text)):
+        return f"{without_tokens(found[0])}{CUT}"
+    return "#" + hashlib.blake2s(ascii(key).encode(), digest_size=3, key=_SALT).hexdigest()
+
+
+def for_log(text: str) -> str:
+    """A text that may name keys, with only their first parts, and without tokens."""
+    return str(without_tokens(_KEY_WITH_PARTS.sub(lambda key: first_part(key[0]), text)))
 
 
 def without_tokens(key: Any) -> Any:

@@ -10,7 +10,7 @@ from crdtcache.cache.locks.renewals import Renewals
 from crdtcache.config.times_and_sizes import Seconds, span_ms
 from crdtcache.errors import ConfigError
 from crdtcache.process.steps import StepsTo
-from crdtcache.telemetry.redaction import without_tokens
+from crdtcache.telemetry.redaction import first_part
 
 _log = logging.getLogger("crdtcache")
 
@@ -131,7 +131,7 @@ class Holding:
         return self._entry.has_reached_replica()
 
     def _warn(self, what: str) -> None:
-        _log.warning("the lock %s %s", without_tokens(repr(self._entry.name)), what)
+        _log.warning("the lock %r %s", first_part(self._entry.name), what)
 
 
 class HeldLock:

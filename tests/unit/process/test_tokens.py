@@ -8,9 +8,9 @@ import uuid
 
 import pytest
 
-from crdtcache import Node
+from crdtcache import CounterError, LockError, Node
 from crdtcache.telemetry import redaction
-from crdtcache.telemetry.redaction import without_tokens
+from crdtcache.telemetry.redaction import first_part, for_log, without_tokens
 from crdtcache.telemetry.usage.key_groups import group_of
 from crdtcache.telemetry.usage.overview import learn_session_prefixes
 from crdtcache.telemetry.usage.span_names import span_name
@@ -87,7 +87,7 @@ def test_the_log_cuts_tokens_in_exceptions_and_keeps_their_frames(caplog):
         log.exception("a refresh has failed")
         log.warning("it may differ after %r", group)
     assert TOKEN not in caplog.text
-    assert "KeyError: 'session:k3j2h4…'" in caplog.text
+    assert "KeyError: 'session:…'" in caplog.text
     assert f'File "{__file__}"' in caplog.text
     assert [record.exc_info for record in caplog.records] == [None, None]
 
@@ -103,3 +103,36 @@ def test_a_result_that_cannot_be_stored_names_no_token(caplog):
     node.namespace(f"cart:{TOKEN}").get_or_set("items", object)
     assert "is not cached" in caplog.text
     assert TOKEN not in caplog.text + str(node.status())
+
+
+@pytest.mark.parametrize(
+    ("key", "shown"),
+    [("redeem:ada@example.com:481516", "redeem:…"), (":1:otp:481516", ":1:otp:…"), (("otp", 481516), "otp:…")],
+)
+def test_the_log_shows_the_first_part_of_a_key(key, shown):
+    assert first_part(key) == shown
+
+
+@pytest.mark.parametrize("key", ["481516", ":1:481516", 481516, b"481516", ("481516",), (481516, "otp")])
+def test_the_log_shows_a_digest_of_a_key_in_one_part(key):
+    assert len(first_part(key)) == 7
+    assert first_part(key) == first_part(key) != first_part("481517")
+    assert "481516" not in first_part(key)
+
+
+@pytest.mark.parametrize("key", ["48151623", 48151623, "otp:grace hopper:48151623", ("otp", "grace", 48151623)])
+@pytest.mark.parametrize(
+    "error_of",
+    [KeyError, lambda key: CounterError(f"{key!r} has tags"), lambda key: LockError(f"the lock {key!r} has expired")],
+)
+def test_a_logged_exception_quotes_no_whole_key(caplog, key, error_of):
+    logging.getLogger("crdtcache").error("it has failed", exc_info=error_of(key))
+    logging.getLogger("crdtcache").error("it has failed with %r", error_of(key))
+    assert "48151623" not in caplog.text
+    assert "grace" not in caplog.text
+    assert first_part(key) in caplog.text
+
+
+@pytest.mark.parametrize("text", ["key='user:{id}'", "see https://example.com/a", "at 12:30", "10.0.0.7:5432", "a: b"])
+def test_the_log_keeps_what_is_no_key(text):
+    assert for_log(text) == text
