@@ -21,7 +21,6 @@ from crdtcache.contrib._shared.body_end import BodyEnd
 from crdtcache.contrib._shared.probe_answer import PATH, UNCONFIRMED, answer, asks_for, checked_path
 from crdtcache.contrib._shared.request_writes import Nodes, Writes
 from crdtcache.contrib._shared.served_nodes import all_nodes, nodes_of_framework
-from crdtcache.loading.routes.route_check import follow_frameworks
 from crdtcache.timeouts import WAIT_S
 
 __all__ = ["CrdtCacheASGI", "CrdtCacheWSGI", "ReadYourWritesASGI", "ReadYourWritesWSGI"]
@@ -205,13 +204,9 @@ class CrdtCacheASGI(ReadYourWritesASGI):
         super().__init__(app, node, timeout)
         self._nodes = _given_or(node, all_nodes)
         self._path = checked_path(path)
-        self._is_prepared = False
 
     async def __call__(self, scope: _Message, receive: _Receive, send: _Send) -> None:
         """Serve one connection."""
-        if not self._is_prepared:
-            self._is_prepared = True
-            follow_frameworks()  # all cached functions may have been defined before the framework was imported
         if scope["type"] != "http":
             await self._app(scope, receive, send)
         elif asks_for(self._path, scope):

@@ -4,13 +4,9 @@ Decision: never those of a thread, an event loop's task or a connection. Each of
 the other, and the miss of one caller must not make the write of the next a fill.
 """
 
-import sys
 from collections.abc import Hashable
 from contextvars import ContextVar
 from typing import Any, Final
-from weakref import WeakKeyDictionary
-
-from crdtcache.process.import_hooks import when_imported
 
 
 class Misses(dict[object, dict[Hashable, Any]]):
@@ -34,9 +30,6 @@ class Misses(dict[object, dict[Hashable, Any]]):
 
 
 in_context: Final[ContextVar[Misses | None]] = ContextVar("crdtcache_misses", default=None)
-
-#: The misses of each running task of Celery, by its request. They are no attribute of that, because programs log it.
-_of_tasks: Final[WeakKeyDictionary[object, Misses]] = WeakKeyDictionary()
 
 
 def current() -> Misses | None:
@@ -68,24 +61,3 @@ def forget_all() -> None:
     while misses is not None:
         misses.clear()
         misses = misses.outer
-
-
-def _follow_celery() -> None:
-    """Let each task of Celery, which must be imported, note its misses as a request does."""
-    signals = sys.modules["celery.signals"]
-    signals.task_prerun.connect(_begin_task)
-    signals.task_postrun.connect(_end_task)
-
-
-def _begin_task(task: Any = None, **_: object) -> None:
-    if task is not None:
-        _of_tasks[task.request] = misses = Misses()
-        in_context.set(misses)
-
-
-def _end_task(task: Any = None, **_: object) -> None:
-    if task is not None and (misses := _of_tasks.pop(task.request, None)) is not None:
-        misses.end()
-
-
-when_imported("celery.signals", _follow_celery)

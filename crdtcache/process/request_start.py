@@ -1,13 +1,10 @@
 """Notes when a web request began, so that a page is not stored if one of its tags was invalidated since then."""
 
 import weakref
-from collections.abc import MutableMapping
 from math import ceil
-from typing import Any, Final, Protocol
+from typing import Final, Protocol
 
 from crdtcache.process.wait import now
-
-_KEY: Final = "crdtcache.start"
 
 
 class Stamps(Protocol):
@@ -44,13 +41,3 @@ class RequestStart:
     def stamps_of(self, stamps: Stamps) -> tuple[int, int]:
         """What one node knew at that moment."""
         return self._stamps.get(weakref.ref(stamps), (0, 0))
-
-
-def note_start(request: MutableMapping[str, Any]) -> None:
-    """Leave the start in the ASGI scope of a request whose `RequestScope` opens only after some middleware."""
-    request[_KEY] = RequestStart()
-
-
-def start_of(request: MutableMapping[str, Any]) -> RequestStart:
-    """The start that `note_start` has left, or else this moment."""
-    return request.get(_KEY) or RequestStart()

@@ -1,4 +1,4 @@
-"""Acts outside of all middleware of an app: notes a request's start and reads, and gives a page its Cache-Control.
+"""Acts outside of all middleware of an app: notes a request's reads, and gives a page its Cache-Control.
 
 Middleware often sets `no-store` only if an answer has no Cache-Control yet, so the default of a page must come last.
 Starlette has no hook there, and a decorator learns its app only during the first request.
@@ -10,16 +10,15 @@ from collections.abc import Awaitable, Callable
 from contextlib import ExitStack
 from typing import Any, Final
 
-from starlette.applications import Starlette
 from starlette.requests import HTTPConnection
-from starlette.types import Message, Receive, Scope, Send
+from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from crdtcache._private_parts import PrivatePart
 from crdtcache.contrib.responses.hook_reads import unnoted, watch_scope
 from crdtcache.contrib.responses.input_reads import InputReads
 from crdtcache.contrib.responses.pages import ASK_EACH_TIME
 from crdtcache.loading.routes.find_view import is_page
-from crdtcache.process.request_start import note_start
+from crdtcache.process.request_hooks import around_apps
 
 COOKIES: Final = PrivatePart("starlette", "_cookies", "all cookies count for a page")
 _KEY: Final = "crdtcache.answer"
@@ -55,25 +54,21 @@ class _PageSender:
 
 @functools.cache
 def follow_apps() -> None:
-    """Wrap the call of each app of Starlette or FastAPI."""
-    call = vars(Starlette)["__call__"]
-
-    @functools.wraps(call)
-    async def outermost(app: Starlette, scope: Scope, receive: Receive, send: Send) -> None:
-        bound = call.__get__(app, type(app))  # a tracer's wrapper learns its instance only by binding
-        if scope["type"] != "http" or _KEY in scope:  # a mounted app
-            await bound(scope, receive, send)
-            return
-        note_start(scope)
-        answer = scope[_KEY] = _PageSender(scope, send)
-        try:
-            await bound(scope, receive, answer.send)
-        finally:
-            scope.pop(_KEY, None)
-            answer.watches.close()
-
-    Starlette.__call__ = outermost
+    """Act around the call of each app of Starlette or FastAPI."""
+    around_apps.append(_serve)
     HTTPConnection.cookies = property(functools.partial(_cookies, vars(HTTPConnection)["cookies"].__get__))
+
+
+async def _serve(app: ASGIApp, scope: Scope, receive: Receive, send: Send) -> None:
+    if scope["type"] != "http" or _KEY in scope:  # a mounted app
+        await app(scope, receive, send)
+        return
+    answer = scope[_KEY] = _PageSender(scope, send)
+    try:
+        await app(scope, receive, answer.send)
+    finally:
+        scope.pop(_KEY, None)
+        answer.watches.close()
 
 
 def _cookies(parse: Callable[[Any], Any], request: HTTPConnection) -> Any:

@@ -99,7 +99,6 @@ def test_a_flask_request_has_one_scope_from_the_middleware_to_the_view():
         seen.append(request_scope.current())
         return ""
 
-    request_scope.follow_flask()
     for wsgi_app in app.wsgi_app, CrdtCacheWSGI(app.wsgi_app, Node(listen=None)):
         app.wsgi_app = wsgi_app
         app.test_client().get("/")
