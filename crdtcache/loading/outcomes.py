@@ -16,6 +16,7 @@ class RefreshFailure(NamedTuple):
     error: str  # the class of the last exception; its text may hold a user's data
     count_in_a_row: int
     last_ms: int
+    is_unknown: bool = False  # whether that exception was neither an outage nor a refusal, and has ended the old result
 
 
 class Outcomes:
@@ -48,13 +49,13 @@ class Outcomes:
         self.refused.append((key, self._wall_ms(), str(error).partition(": ")[0]))
         self._note_once(f"unstored {name}", f"a result of {name} is not cached: {error}")
 
-    def note_failure(self, name: str, key: Hashable, error: Exception) -> None:
+    def note_failure(self, name: str, key: Hashable, error: Exception, *, is_unknown: bool = False) -> None:
         """Record that the function `name` has raised `error` while it refreshed `key`."""
         if len(self.failing) >= _MOST_FAILING and key not in self.failing:
             self.failing.clear()
         now_ms = self._wall_ms()
         former = self.failing.get(key, RefreshFailure(name, "", 0, now_ms))
-        self.failing[key] = RefreshFailure(name, type(error).__name__, former.count_in_a_row + 1, now_ms)
+        self.failing[key] = RefreshFailure(name, type(error).__name__, former.count_in_a_row + 1, now_ms, is_unknown)
 
     def note_result(self, name: str, fault: str) -> None:
         """Record for `status()` why a result of `name` was not stored, or "" if it was.

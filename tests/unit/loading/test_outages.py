@@ -1,5 +1,7 @@
 """While a source is down, callers get the stale result at once, and one of them asks it now and then."""
 
+from contextlib import nullcontext
+
 import pytest
 import trio
 
@@ -86,6 +88,37 @@ def test_get_or_set_in_an_event_loop():
 
     trio.run(main)
     assert source.asked == [0]
+
+
+def with_fields(name, *arguments, **fields):
+    return type(name, (Exception,), fields)(*arguments)
+
+
+@pytest.mark.parametrize(
+    ("error", "is_outage"),
+    [
+        (OSError("Multiple exceptions"), True),
+        (EOFError(), True),
+        (RuntimeError(ConnectionResetError()), True),
+        (with_fields("Failed", sqlstate="53300"), True),
+        (with_fields("Failed", http_status=429), True),
+        (with_fields("Failed", response={"ResponseMetadata": {"HTTPStatusCode": 503}}), True),
+        (with_fields("Failed", response={"Error": {"Code": "Throttling"}}), True),
+        (with_fields("Failed", "too many 503 error responses"), True),
+        (with_fields("Failed", "too many 403 error responses"), False),
+        (with_fields("Failed", sqlstate="42501"), False),
+        (with_fields("Failed", TimeoutError(), status=404), False),
+        (with_fields("Forbidden", TimeoutError()), False),
+        (with_fields("TransportError"), False),
+        (FileNotFoundError(), False),
+    ],
+)
+def test_an_outage_is_known_by_its_kind(error, is_outage):
+    source = Source()
+    source.errors[0] = error
+    with nullcontext() if is_outage else pytest.raises(type(error)):
+        assert source.load(0) == "value"
+    assert source.load.peek(0) == ("value" if is_outage else MISSING)
 
 
 @pytest.mark.parametrize("errors", [TimeoutError(), "TimeoutError", (KeyboardInterrupt,)])

@@ -1,0 +1,92 @@
+"""Tells whether an error of a cached function means that its source is down, or that the source has refused.
+
+Drivers and clients share no base class, and are not imported here. So a protocol's code decides, if the error has one.
+Otherwise its class does. An error that says nothing itself is judged by the one that it wraps.
+
+Decision: `__context__` is not followed. Code that cannot check a permission may refuse on purpose.
+"""
+
+import errno
+import re
+from enum import Enum, auto
+from itertools import chain
+from typing import Final
+
+_MOST_CAUSES: Final = 10
+_STATUS_NAMES: Final = ("status_code", "status", "http_status", "code")
+_OUTAGE_STATUSES: Final = frozenset({408, 429, *range(500, 600)})
+#: urllib3 keeps the status at which it has given up only in a text.
+_RETRIED_STATUS: Final = re.compile(r"too many (\d{3}) error responses")
+#: A lost connection, a lack of resources, a lock's timeout, a cancelled statement or a shutdown, and a system error.
+_OUTAGE_SQLSTATES: Final = ("08", "53", "55P03", "57", "58")
+#: The codes that gRPC maps to the statuses of an outage, and those that it maps to a refusal.
+_GRPC_OUTAGES: Final = frozenset({"UNAVAILABLE", "DEADLINE_EXCEEDED", "RESOURCE_EXHAUSTED", "INTERNAL", "UNKNOWN"})
+_GRPC_REFUSALS: Final = frozenset({"NOT_FOUND", "PERMISSION_DENIED", "UNAUTHENTICATED"})
+_NO_ROUTE: Final = (errno.EHOSTUNREACH, errno.EHOSTDOWN, errno.ENETUNREACH, errno.ENETDOWN)
+_OUTAGE_CLASS: Final = re.compile(
+    r"Timeout|TimedOut|TooSlow"
+    r"|Connection(Error|Fail|Closed)|NetworkError|ProxyError|URLError|gaierror"
+    r"|EOFError|EndOfStream|BrokenResource|IncompleteRead|RemoteProtocolError"
+    r"|ChunkedEncodingError|ClientPayloadError|ResponseStreamingError"
+    r"|OperationalError|InterfaceError|ServiceUnavailable|CircuitBreaker"
+)
+_REFUSAL_CLASS: Final = re.compile(r"Permission|Forbidden|Denied|Unauthori[sz]ed|NotFound|NoResult|DoesNotExist|404")
+
+
+class ErrorKind(Enum):
+    """What an error says about the source."""
+
+    OUTAGE = auto()
+    REFUSAL = auto()
+    UNKNOWN = auto()
+
+
+def error_kind(error: BaseException) -> ErrorKind:
+    """The kind of `error`, or else that of the error which it was raised `from`, or has as its first argument."""
+    for _ in range(_MOST_CAUSES):
+        if kind := _by_status(error) or _by_code(error) or _by_class(error):
+            return kind
+        wrapped = next((each for each in (error.__cause__, *error.args[:1]) if isinstance(each, BaseException)), None)
+        if wrapped is None:
+            break
+        error = wrapped
+    return ErrorKind.UNKNOWN
+
+
+def _by_status(error: BaseException) -> ErrorKind | None:
+    """By the HTTP status in an error of a client or a web framework."""
+    response = getattr(error, "response", None)
+    found = [getattr(response, name, None) for name in _STATUS_NAMES]
+    if isinstance(response, dict):  # botocore
+        if "Throttl" in type(error).__name__ + str(response.get("Error")):  # it may come with the status 400
+            return ErrorKind.OUTAGE
+        found.append(response.get("ResponseMetadata", {}).get("HTTPStatusCode"))
+    if error.args and isinstance(text := error.args[0], str) and (retried := _RETRIED_STATUS.fullmatch(text)):
+        found.append(int(retried[1]))
+    # The error's own attributes are read one by one, because aiohttp warns of `code`.
+    for status in chain((getattr(error, name, None) for name in _STATUS_NAMES), found):
+        if isinstance(status, int) and 400 <= status < 600:
+            return ErrorKind.OUTAGE if status in _OUTAGE_STATUSES else ErrorKind.REFUSAL
+    return None
+
+
+def _by_code(error: BaseException) -> ErrorKind | None:
+    """By the SQLSTATE of a database, or the status code of gRPC."""
+    if str(getattr(error, "sqlstate", "")).startswith(_OUTAGE_SQLSTATES):
+        return ErrorKind.OUTAGE
+    is_of_grpc = any(kind.__name__ == "RpcError" for kind in type(error).__mro__)
+    if is_of_grpc and callable(code := getattr(error, "code", None)):
+        name = getattr(code(), "name", "")
+        if name in _GRPC_OUTAGES | _GRPC_REFUSALS:
+            return ErrorKind.OUTAGE if name in _GRPC_OUTAGES else ErrorKind.REFUSAL
+    return None
+
+
+def _by_class(error: BaseException) -> ErrorKind | None:
+    # asyncio raises a plain `OSError` if all addresses of a name have failed.
+    if type(error) is OSError or (isinstance(error, OSError) and error.errno in _NO_ROUTE):
+        return ErrorKind.OUTAGE
+    names = " ".join(kind.__name__ for kind in type(error).__mro__)
+    if _OUTAGE_CLASS.search(names):
+        return ErrorKind.OUTAGE
+    return ErrorKind.REFUSAL if _REFUSAL_CLASS.search(names) else None

@@ -1,0 +1,1 @@
+"""Cached functions whose source fails: real clients, and a real database."""
