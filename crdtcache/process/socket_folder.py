@@ -4,13 +4,15 @@ It is apart from `network.control_socket`, because that needs trio, and a short 
 """
 
 import os
+import secrets
 import socket
 import stat
+import tempfile
 import time
 from contextlib import suppress
 from pathlib import Path
 
-from crdtcache.process.platforms import unix_user
+from crdtcache.process.platforms import effective_user, unix_user
 from crdtcache.process.temporary_folder import temporary_folder
 from crdtcache.timeouts import TIMEOUTS
 
@@ -33,6 +35,16 @@ def own_directory() -> Path:
     folder.mkdir(mode=0o700, exist_ok=True)
     check_own(folder)
     return folder
+
+
+def private_secret() -> bytes:
+    """A secret that only this user's processes can read. The first of them makes it. Raises OSError."""
+    folder = Path.home() if effective_user() is None else own_directory()
+    file = folder / ".crdtcache-secret"
+    with tempfile.NamedTemporaryFile(dir=folder, buffering=0) as draft, suppress(FileExistsError):
+        draft.write(secrets.token_urlsafe(32).encode())
+        os.link(draft.name, file)  # so the file is whole when it appears, and is never replaced
+    return file.read_bytes()
 
 
 def check_for_hosts() -> None:

@@ -13,6 +13,7 @@ from collections.abc import Generator
 
 import pytest
 
+from crdtcache.process.socket_owner import names_owners
 from tests.pages import TOP
 
 _FORBIDDEN = {
@@ -64,6 +65,7 @@ def _noted_sleep(seconds: float) -> None:
     _sleep(seconds)
 
 
+names_owners()  # it opens a socket, once in a process
 sys.addaudithook(_audit)
 
 

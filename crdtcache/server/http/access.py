@@ -20,7 +20,10 @@ from starlette.responses import PlainTextResponse, Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from crdtcache.config.addresses import Address
-from crdtcache.process.socket_owner import is_of_other_user
+from crdtcache.process.socket_owner import UnknownOwner, is_of_other_user
+
+ON_UNKNOWN_OWNER: Final = "crdtcache.on_unknown_owner"
+"""In the state of a connection to the port of `http=`: the function that reports such a refusal."""
 
 _HEADERS: Final = {
     "cache-control": "no-store",
@@ -58,7 +61,7 @@ class AccessCheck:
 
         refusal = self._refusal(scope["method"], fields_of(scope)) if scope["type"] == "http" else None
         if refusal is None and not self._admits_any_user and scope["path"] != "/metrics" and _is_of_other_user(scope):
-            refusal = _refused(403, "without a token, this port serves only the user who runs it")
+            refusal = _refused(403, "without a token, this port serves only the user who runs it, if that is known")
         await (refusal or self._app)(scope, receive, send_safely)
 
     def _refusal(self, method: str, headers: dict[str, str]) -> Response | None:
@@ -80,7 +83,9 @@ def _is_of_other_user(scope: Scope) -> bool:
     ends = scope.get("server"), scope.get("client")
     try:
         return all(end and Address(*end).ip for end in ends) and is_of_other_user(scope["server"], scope["client"])
-    except ConnectionResetError:
+    except UnknownOwner:
+        if report := scope.get("state", {}).get(ON_UNKNOWN_OWNER):
+            report()
         return True
 
 

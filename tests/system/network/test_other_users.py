@@ -4,11 +4,13 @@ import os
 import socket
 import subprocess
 import sys
+from contextlib import suppress
 
 import pytest
 
 from crdtcache import Node
-from crdtcache.process.socket_owner import is_of_other_user
+from crdtcache.process.socket_owner import is_of_other_user, names_owners
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux" or os.geteuid() != 0, reason="only root can change its user")
 
@@ -93,3 +95,48 @@ with socket.socket() as client:
     client.sendall({request_bytes!r})
     print(client.recv(999))
 """)
+
+
+def test_where_no_owner_is_named_a_private_file_keeps_the_accounts_apart():
+    said = output_of("""
+import shutil, tempfile
+from crdtcache.process.socket_owner import names_owners
+import crdtcache.network.security.certificates
+del socket.AF_NETLINK
+names_owners.cache_clear()
+tempfile.tempdir = os.environ["TMPDIR"] = folder = tempfile.mkdtemp(dir="/tmp")
+os.chmod(folder, 0o1777)
+reader, writer = os.pipe()
+if not os.fork():
+    os.close(writer)
+    as_other_user(os.read(reader, 99).decode(), listen=None)
+    os._exit(0)
+with Node(listen="127.0.0.1:0") as first:
+    first["session"] = "Ada"
+    os.write(writer, first.status()["address"].encode())
+    os.wait()
+    with Node([first.status()["address"]], listen=None) as own:
+        print("own:", own.wait_ready(30) and own.get("session"))
+shutil.rmtree(folder)
+""")
+    other, _, own = said.partition("own:")
+    assert "secret" in other
+    assert "Ada" not in other
+    assert own.strip() == "Ada"
+
+
+@pytest.mark.parametrize(
+    ("port", "request_bytes"),
+    [("resp", b"GET session\r\n"), ("http", b"GET /keys/session HTTP/1.0\r\nHost: localhost\r\n\r\n")],
+)
+def test_a_port_refuses_an_unknown_owner_and_names_the_cure(monkeypatch, request, port, request_bytes):
+    monkeypatch.delattr(socket, "AF_NETLINK")
+    names_owners.cache_clear()
+    request.addfinalizer(names_owners.cache_clear)
+    with Node(listen=None, **{port: "127.0.0.1:0"}) as node:
+        node["session"] = "Ada"
+        with socket.create_connection(("127.0.0.1", node.status()[port].rpartition(":")[2]), 60) as client:
+            client.sendall(request_bytes)
+            with suppress(ConnectionResetError):
+                assert b"Ada" not in client.makefile("rb").read()
+        eventually(lambda: "give the port and its clients a password" in str(node.status()))
