@@ -90,6 +90,7 @@ def test_a_node_is_asked_by_command(run):
         assert everything["settings"]["secret"] == "***"
         assert everything["settings"]["ttl"] == 3_600
         assert run("top", "--count", "2", "--every", "0.01")[1].count("side  this host") == 2
+        assert run("top")[1].count("side  this host") == 1  # its output is no terminal
         assert run("top", "--count", "0")[1].count("side  this host") == 1
         assert run("set", "k", "{", "--json-value")[0] == 2
         status, _, wrong = run("set", "k", "v", "--ttl", "soon")
