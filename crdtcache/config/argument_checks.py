@@ -226,6 +226,13 @@ def loader(value: Any, name: str) -> Callable[[Any], Any]:
     return value  # type: ignore[no-any-return]
 
 
+def tenant(value: Any, name: str) -> Callable[[], object]:
+    """Check that `tenant=` is callable."""
+    if not callable(value):
+        raise ConfigError(f"{name}={value!r}: a function that names the current tenant, such as `current_tenant.get`")
+    return value  # type: ignore[no-any-return]
+
+
 def codec(value: object, _name: str) -> object:
     """Accept any `codec=` here. `values.custom_codec` checks it later, as it knows which format tags are taken."""
     return value

@@ -3,6 +3,7 @@
 import os
 from collections.abc import Callable, Sequence
 from typing import Any, Literal, TypedDict
+from uuid import UUID
 
 from crdtcache.config.security import TLS
 from crdtcache.config.settings import Peers
@@ -40,6 +41,7 @@ class NodeArguments(TypedDict, total=False):
     ttl: Seconds | None
     ttl_jitter: float
     loader: Callable[[Any], Any] | None
+    tenant: Callable[[], str | int | UUID | None] | None
     stale_ttl: Seconds
     negative_ttl: Seconds | None
     source_lag: Seconds

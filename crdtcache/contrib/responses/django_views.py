@@ -6,8 +6,6 @@ framework check permissions in `dispatch`, and a hit must not skip that.
 
 import functools
 import inspect
-import linecache
-import sys
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -25,10 +23,11 @@ from crdtcache.contrib.responses.django_visits import DjangoVisit, django_reques
 from crdtcache.contrib.responses.options import Options, RouteOptions
 from crdtcache.contrib.responses.page_cache import PageCache
 from crdtcache.contrib.responses.pages import may_use_cache
-from crdtcache.contrib.responses.request_keys import RequestKey, digest_of
+from crdtcache.contrib.responses.request_keys import RequestKey
 from crdtcache.loading.functions.cached import check_function
 from crdtcache.loading.functions.shown_results import note_results_of_requests
 from crdtcache.loading.keys.call_keys import KeyOf, Tags, TagsOf, listed
+from crdtcache.loading.keys.projects import project_digest
 from crdtcache.loading.keys.spelled_keys import spelled_tags
 from crdtcache.loading.routes.find_view import as_page
 
@@ -143,8 +142,7 @@ class DjangoPages:
         self._route = route = RouteOptions(function, options)
         if issubclass(kind, View):  # its handler may be inherited
             route.name = f"{kind.__module__}.{kind.__name__}.{route.name.rpartition('.')[2]}"
-            file = getattr(sys.modules.get(kind.__module__), "__file__", None) or ""
-            route.source += digest_of(ascii(linecache.getlines(file)).encode())
+            route.source += project_digest(kind.__module__).hex()
         self._by_place: dict[AliasPlace, PageCache] = {}
         self._of_node: PageCache | None = None
         if isinstance(cache, Node):

@@ -9,7 +9,8 @@ from crdtcache.contrib.responses.request_keys import KeyRule, check_names
 from crdtcache.errors import ConfigError
 from crdtcache.loading.functions.cached import check_times
 from crdtcache.loading.keys.call_keys import KeyOf, Tags, tag_maker
-from crdtcache.loading.keys.function_names import outer_names
+from crdtcache.loading.keys.function_names import outer_values
+from crdtcache.loading.keys.projects import project_digest
 from crdtcache.loading.keys.source_places import source_place
 from crdtcache.loading.refresh.failure_backoff import Errors
 from crdtcache.values.registry import register_result
@@ -53,12 +54,13 @@ class RouteOptions:
         #: The options that mean the same as in `Node.cached`.
         self.passed_on: dict[str, Any] = dict(options)
         ignore = set(self.passed_on.pop("ignore", ()))
-        own_names = {*KeyOf(function).names, *outer_names(function)}
+        own_names = {*KeyOf(function).names, *outer_values(function)}
         self.parameters = KeyOf(function, ignore & own_names)
         self.name = self.parameters.name
         route = inspect.unwrap(function)
-        #: It changes with the route's source file, so that a release shows no page of another.
-        self.source = ascii(source_place(route, route.__code__)) if hasattr(route, "__code__") else ""
+        place = source_place(route, route.__code__) if hasattr(route, "__code__") else None
+        #: It changes with the project's code and templates, so that a release shows no page of another.
+        self.source = ascii((project_digest(getattr(route, "__module__", None)), place))
         self.rule = KeyRule(self.passed_on.pop("vary", None), ignore - own_names)
         self.tags_of = tag_maker(function, self.passed_on.pop("tags", ()))
         register_result(function)

@@ -1,15 +1,19 @@
-"""Turns an argument into bytes for a cache key, so that equal arguments give equal bytes: its dicts are sorted.
+"""Turns an argument into bytes for a cache key, and gives it the form in which an invalidation compares it.
 
-A large one is hashed in pieces.
-
-The pieces add up to the very bytes of the whole, so a key does not depend on how it was made.
+A large one is hashed in pieces. They add up to the very bytes of the whole, so a key does not depend on how it was
+made.
 """
 
+import copy
 import hashlib
+import re
 from collections import OrderedDict
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from datetime import date
 from itertools import chain
 from typing import Any, Final, cast
+from uuid import UUID
 
 import msgpack
 
@@ -30,6 +34,11 @@ _MOST_BYTES: Final = (1 << 32) - 1  # that such a head can announce
 _MANY_PARTS: Final = 8
 _BYTES_HEAD: Final = b"\xc6"
 _TEXT_HEAD: Final = b"\xdb"
+#: The most bytes of a tuple key. In a longer one, a digest replaces the arguments.
+LONGEST: Final = 200
+#: The whole numbers below this size stand in a key as they are.
+BIG: Final = 1 << 63
+_ID: Final = re.compile(r"(?P<number>0|-?[1-9][0-9]{0,18})|(?P<uuid>[-0-9a-fA-F]{36})|[0-9]{4}-[0-9]{2}-[0-9]{2}")
 
 
 class _TooLarge(EncodeError):
@@ -39,8 +48,11 @@ class _TooLarge(EncodeError):
 class LargeArgument:
     """Lets a large argument be hashed into a key piece by piece, without its whole encoding in memory.
 
-    It stands for `(in_order(encode_tree(argument)),)`, and gives the bytes of that.
+    It stands for `(encode_tree(argument),)`, and gives the bytes of that.
     """
+
+    #: Whether it gives the bytes of `in_order` instead.
+    sorts = False
 
     def __init__(self, argument: object) -> None:
         self._argument = argument
@@ -65,7 +77,7 @@ class LargeArgument:
             yield from self._of_items(part)
         elif kind is dict:
             pairs = list(part.items())
-            if not keeps_order:
+            if self.sorts and not keeps_order:
                 pairs.sort(key=lambda pair: b"".join(self._of_items([pair[0]])))
             yield msgpack.Packer().pack_map_header(len(pairs))
             yield from self._of_items(list(chain.from_iterable(pairs)))
@@ -123,7 +135,7 @@ class LargeArgument:
                 continue
             self._format = max(self._format, stored[0])
             head = msgpack.Packer().pack_array_header(len(run))
-            yield cast("bytes", in_order(stored))[1 + len(head) :]
+            yield cast("bytes", in_order(stored) if self.sorts else stored)[1 + len(head) :]
             if len(stored) < _PIECE // 8:
                 count *= 2
 
@@ -156,6 +168,11 @@ def is_large(item: Any) -> bool:
     """Whether this item of a key needs `digest_in_pieces`."""
     kind = item.__class__
     return kind is LargeArgument or ((kind is str or kind is bytes) and len(item) > _PIECE)
+
+
+def is_long(key: tuple[Any, ...]) -> bool:
+    """Whether a digest must replace the arguments in `key`. Raises `EncodeError` for text that is no valid UTF-8."""
+    return any(map(is_large, key)) or len(key_bytes(key)) > LONGEST
 
 
 def digest_of(written: bytes) -> bytes:
@@ -194,8 +211,28 @@ def _of_scalar(scalar: str | bytes, errors: str) -> Iterator[bytes]:
     yield from pieces()
 
 
+def sorted_item(item: Any) -> object:
+    """An `item` of a key with its dicts sorted."""
+    if type(item) is LargeArgument:
+        item = copy.copy(item)
+        item.sorts = True
+    elif type(item) is tuple and len(item) == 1 and type(item[0]) is bytes:
+        return (in_order(Packed(item[0])),)
+    return item
+
+
+def common_item(item: Any) -> object:
+    """As `sorted_item`. The text of a whole number, UUID or date becomes the item of that, so "42" stands for 42."""
+    if type(item) is str and (found := _ID.fullmatch(item)):
+        if found["number"]:
+            return int(item) if abs(int(item)) < BIG else item
+        with suppress(ValueError):
+            return (in_order(encode_tree(UUID(item) if found["uuid"] else date.fromisoformat(item))),)
+    return sorted_item(item)
+
+
 def in_order(stored: object) -> Key:
-    """Turn an encoded argument into a part of a key. Dicts are sorted, so that equal dicts give the same key."""
+    """Turn an encoded argument into a part of a key. Dicts are sorted, so that equal dicts give the same bytes."""
     if not isinstance(stored, Packed):
         return f"{stored.__class__.__name__} {stored!r}"  # tells 1, 1.0 and True apart
     found = msgpack.unpackb(
@@ -210,7 +247,7 @@ def in_order(stored: object) -> Key:
 
 
 class _Sorted(dict[Any, Any]):
-    """A decoded MessagePack map, sorted by its keys, so that the order of a dict does not change a cache key.
+    """A decoded MessagePack map, sorted by its keys, so that the order of a dict does not change the tag of a call.
 
     `pairs` keeps the items in their original order.
     """

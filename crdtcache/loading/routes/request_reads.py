@@ -10,6 +10,8 @@ from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any, Final
 
+from crdtcache.cache.tenants import is_naming_tenant
+
 ALL_HEADERS: Final = "*"
 """Stands for the name of a header if code has read them in another way than by name."""
 
@@ -77,21 +79,23 @@ def _counts_of(target: Any, subclass_of: Callable[[type], type]) -> Counter[str]
 @functools.lru_cache(maxsize=64)
 def _counting(kind: Any) -> type:
     def by_name(method: str, *, is_read: bool) -> Callable[..., Any]:
-        def access(request: object, name: str, *value: object) -> Any:
+        def access(request: object, name: str, *value: object, **named: object) -> Any:
             reads = uncounted_vars(request).get(_READS)
             if reads is None:
-                return getattr(kind, method)(request, name, *value)
+                return getattr(kind, method)(request, name, *value, **named)
             is_read_of_all = name == ALL_ATTRIBUTES and _searched.get() is not request
-            if is_read and (is_read_of_all or not name.startswith("__")):
+            if is_read and (is_read_of_all or not name.startswith("__")) and not is_naming_tenant.get():
                 reads[name] += 1
             with _searched.set(request):
-                return getattr(kind, method)(request, name, *value)
+                return getattr(kind, method)(request, name, *value, **named)
 
         return access
 
-    read = by_name("__getattribute__", is_read=True)
-    write = by_name("__setattr__", is_read=False)
-    return type(kind.__name__, (kind,), {"__getattribute__": read, "__setattr__": write, "__slots__": (), _READS: None})
+    methods = {"__getattribute__": by_name("__getattribute__", is_read=True)}
+    methods["__setattr__"] = by_name("__setattr__", is_read=False)
+    if hasattr(kind, "setdefault"):  # Flask's `g` also gives its attributes as a dict does
+        methods |= {name: by_name(name, is_read=True) for name in ("get", "pop", "setdefault", "__contains__")}
+    return type(kind.__name__, (kind,), {**methods, "__slots__": (), _READS: None})
 
 
 @functools.lru_cache(maxsize=64)

@@ -12,20 +12,20 @@ _SESSION: Final = PrivatePart("flask", "_session", "no view is cached")
 _CALLBACKS: Final = PrivatePart("flask", "_after_request_functions", "no view is cached")
 
 
-def _flask_context() -> dict[str, Any]:
-    """The attributes of the context of the current request."""
+def flask_context() -> Any:
+    """The context of the current request."""
     proxies = vars(sys.modules["flask.globals"])
-    return dict(vars(proxies.get("request_ctx", proxies["app_ctx"])))
+    return proxies.get("request_ctx", proxies["app_ctx"])._get_current_object()  # noqa: SLF001 - public, by Flask's manual
 
 
 def flask_session() -> Any:
     """The session of the current request. Reading `flask.session` would add "Vary: Cookie" to the response."""
-    return _flask_context().get(_SESSION.name)
+    return vars(flask_context()).get(_SESSION.name)
 
 
 def flask_effects() -> State:
     """The state that a Flask view can change besides its response."""
-    context = _flask_context()
+    context = vars(flask_context())
     for part in (_SESSION, _CALLBACKS):
         if part.name not in context:
             part.report_missing()

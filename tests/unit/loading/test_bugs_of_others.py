@@ -452,15 +452,17 @@ def test_a_visitor_cannot_write_the_key_of_another_version(node):
     assert old.key("ada@3") != new.key("ada") != old.key("ada\x1f@3")
 
 
-def test_equal_dicts_are_one_argument_in_whatever_order(node):
+def test_an_invalidation_takes_equal_dicts_in_whatever_order(node):
     @node.cached
     def search(filters, **more):
         return 1
 
     one, two = {"colour": "red", "sizes": {"a": 1, "b": 2}}, {"sizes": {"b": 2, "a": 1}, "colour": "red"}
-    assert search.key(one, x=1, y=2) == search.key(two, y=2, x=1)
+    assert search.key(one, x=1, y=2) != search.key(two, x=1, y=2) != search.key(two, y=2, x=1)
     assert search.key({1: "a"}) != search.key({"1": "a"}) != search.key({True: "a"})
-    assert search.key([one, 1]) == search.key([two, 1]) != search.key([two, 1.0])
+    search([one, 1], x=1, y=2), search([one, 1.0], x=1, y=2)
+    search.invalidate([two, 1], y=2, x=1)
+    assert [search.peek([one, each], x=1, y=2) == 1 for each in (1, 1.0)] == [False, True]
 
 
 def test_zero_and_minus_zero_one_and_true(node):

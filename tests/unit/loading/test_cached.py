@@ -140,7 +140,7 @@ def test_default_keys_hold_name_arguments_and_version(node):
     assert name.startswith(f"{f.__module__}.{f.__qualname__}#")
     assert argument == 1
     assert later.key(1)[0] == name + "@2"
-    assert plain.key(1, a=1, b=2) == plain.key(1, b=2, a=1) != plain.key(1, a=2, b=1)
+    assert plain.key(1, a=1, b=2) != plain.key(1, b=2, a=1) != plain.key(1, a=2, b=1)
     assert plain.key(1, "a") != plain.key(1, "b") != plain.key(1, flag=True)
 
 

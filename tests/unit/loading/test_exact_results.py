@@ -105,7 +105,7 @@ def test_a_second_closure_over_another_object_runs_uncached(is_async, is_batch, 
         assert first.peek(1) is MISSING
 
 
-def test_closures_over_the_sessions_of_one_engine_share_their_results():
+def test_closures_over_two_sessions_share_nothing():
     needed("sqlalchemy")
     from sqlalchemy import create_engine
     from sqlalchemy.orm import Session
@@ -117,14 +117,16 @@ def test_closures_over_the_sessions_of_one_engine_share_their_results():
             return cache.cached(key="orders", ignore=["numbers"])(lambda: session and next(numbers))()
 
     north, south = create_engine("sqlite://"), create_engine("sqlite://")
-    assert [request(each) for each in (north, north, south, south, north)] == [0, 0, 1, 2, 0]
+    assert [request(each) for each in (north, north, south, south, north)] == [0, 1, 2, 3, 4]
 
 
 def test_a_time_with_an_offset_invalidates_the_equal_time_in_a_zone():
     slot = Node().cached(key="slot:{at}")(lambda at: at.hour)
     berlin = datetime(2020, 1, 1, 9, tzinfo=ZoneInfo("Europe/Berlin"))
     assert slot(berlin) == 9
-    assert slot.invalidate(datetime.fromisoformat(berlin.isoformat()))
+    assert slot.key(berlin) != slot.key(berlin.astimezone(ZoneInfo("Africa/Lagos")))  # which has no summer time
+    slot.invalidate(datetime.fromisoformat(berlin.isoformat()))
+    assert slot.peek(berlin) != 9
 
 
 def test_an_invalidation_reaches_the_release_whose_schema_has_other_fields(monkeypatch):

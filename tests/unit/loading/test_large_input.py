@@ -64,7 +64,7 @@ def test_pieces_give_the_key_of_the_whole(kind, other, monkeypatch):
     function = Node().cached(lambda first, second: None)
     key = function.key(argument, other)
     monkeypatch.setattr(call_keys, "encoded_argument", encode_tree)
-    monkeypatch.setattr(call_keys, "is_large", lambda _: False)
+    monkeypatch.setattr(argument_bytes, "is_large", lambda _: False)
     assert key == function.key(argument, other)
 
 

@@ -1,0 +1,72 @@
+r"""Keeps the keys and tags of tenants apart, by the name of the tenant at their end.
+
+>>> acme = Tenants(lambda: "acme")
+>>> acme.to_give(["prices"]), acme.to_invalidate(["prices"])
+(['prices', 'prices\x1f#acme'], ['prices\x1f#acme'])
+
+A tenant's value also has each tag in its plain form. So an invalidation outside any tenant reaches all tenants, even if
+it comes from the command line or from a program that knows no tenants.
+"""
+
+import re
+from collections.abc import Callable, Iterable
+from contextvars import ContextVar
+from typing import Final
+from urllib.parse import quote
+from uuid import UUID
+
+from crdtcache.cache.tags import PREFIX, tag_keys
+from crdtcache.core.entry import is_own_tag
+from crdtcache.errors import ArgumentTypeError
+
+MARK: Final = "\x1f#"
+#: The tenant in a key or tag. Only a version may follow it.
+_TENANT: Final = re.compile(r"\x1f#[^\x1f]*(?=(\x1f@-?[0-9]+)?\Z)")
+
+is_naming_tenant: Final = ContextVar("crdtcache_is_naming_tenant", default=False)
+"""Whether the function of `tenant=` is running. What it reads of a request is in each key."""
+
+
+def without_tenant(text: str) -> str:
+    """The key or tag `text` as it is outside any tenant."""
+    return _TENANT.sub("", text) if MARK in text else text
+
+
+class Tenants:
+    """Asks `current`, the `tenant=` of a node, whose keys and tags the caller means."""
+
+    def __init__(self, current: Callable[[], object] | None = None) -> None:
+        self.current = current
+
+    def suffix(self) -> str:
+        """The end of the current tenant's keys and tags; "" outside any. Raises what the user's function raises."""
+        if self.current is None:
+            return ""
+        with is_naming_tenant.set(True):
+            name = self.current()
+        if name is None:
+            return ""
+        if not isinstance(name, str | int | UUID):
+            raise ArgumentTypeError(
+                f"tenant= has returned a {type(name).__name__}; return the tenant's id as text, a whole number or a "
+                "UUID, or None outside any tenant"
+            )
+        return MARK + quote(str.__str__(name) if isinstance(name, str) else str(name), errors="surrogatepass")
+
+    def to_invalidate[T: Iterable[str]](self, tags: T) -> T | list[str]:
+        """The names by which the caller invalidates `tags`. Raises `KeyTypeError` for a tag that is no text."""
+        if not (suffix := self.suffix()):
+            return tags
+        return [key.removeprefix(PREFIX) + ("" if _is_final(key) else suffix) for key in tag_keys(tags)]
+
+    def to_give[T: Iterable[str]](self, tags: T) -> T | list[str]:
+        """The tags that a value gets if the caller names `tags` for it."""
+        if self.current is None or not tags:
+            return tags
+        plain = [key.removeprefix(PREFIX) for key in tag_keys(tags)]
+        return list(dict.fromkeys([*plain, *self.to_invalidate(plain)]))
+
+
+def _is_final(tag_key: str) -> bool:
+    """Whether the cache has named this tag itself, as for the value that `put` passes on to `set`."""
+    return is_own_tag(tag_key) or _TENANT.search(tag_key) is not None
