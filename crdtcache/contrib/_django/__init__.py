@@ -5,4 +5,5 @@ functions       the node's decorators, with the keys of an alias
 middleware      the readiness probe, and the wait by which users read their own writes
 own_keys        tells which keys belong to an alias
 places          tells where an alias keeps the results of functions and pages
+twins           makes a method of the backend and its async twin from one body
 """

@@ -61,6 +61,20 @@ def sessions_under_same_keys(backend: Any) -> str:
     return str(getattr(import_string(f"{settings.SESSION_ENGINE}.SessionStore"), "cache_key_prefix", ""))
 
 
+def owns_results_of_node(backend: Any) -> bool:
+    """Whether `backend` is the default alias, and its node may have functions of `Node.cached`.
+
+    With a KEY_FUNCTION it has none (`refuse_keys_without_tenant`), and one tenant must not end the results of all.
+    """
+    params = own_aliases().get("default")
+    if params is None or params.get("KEY_FUNCTION"):
+        return False
+    default = adapter_of(caches["default"])
+    if default is None or default._first_use is not backend._first_use:  # noqa: SLF001 - of ours
+        return False
+    return bool(default.make_key("") == backend.make_key(""))
+
+
 def join_once(**_: object) -> None:
     """Start the nodes of all aliases at the first request of this process, even if that request uses none."""
     if is_first_request():

@@ -262,3 +262,35 @@ def test_a_clear_leaves_the_sessions_of_another_alias_with_the_same_prefix():
     caches["sessions"].clear()
     assert SessionStore(session.session_key).get("user") is None
     """)
+
+
+@pytest.mark.parametrize("clear", ["cache.clear()", "asyncio.run(cache.aclear())"])
+def test_only_a_clear_of_the_default_alias_ends_the_results_of_its_node(clear):
+    aliases = {
+        "default": {"OPTIONS": {"listen": None}},
+        "sessions": {"OPTIONS": {"listen": None, "NAMESPACE": "sessions"}},
+    }
+    script(
+        site(aliases)
+        + f"""
+    prices = [100]
+    def price():
+        return prices[-1]
+    readers = [cache.node.cached(price), cache.node.cached(key="price", tags=["tea"])(price)]
+    def served():
+        return [read() for read in readers]
+
+    served()
+    prices.append(120)
+    caches["sessions"].clear()
+    assert served() == [100, 100]
+
+    caches["sessions"].set("ada", "logged in")
+    cache.node["flag"] = True
+    {clear}
+    assert served() == [120, 120]
+    assert (caches["sessions"].get("ada"), cache.node["flag"]) == ("logged in", True)
+    prices.append(140)
+    assert served() == [120, 120]
+    """
+    )

@@ -273,7 +273,9 @@ def test_flask_takes_the_keys_and_numbers_that_its_simple_cache_takes(alone):
     keys = [5, "5", ("a", 1), None, 1.5, b"b"]
     assert cache.set_many({key: number for number, key in enumerate(keys)}, float("inf")) == keys
     assert cache.get_many(*keys) == list(range(6))
-    assert (cache.inc(5, 0.5), cache.inc(5), cache.delete(None), cache.has(None)) == (0.5, 1.5, True, False)
+    assert (cache.inc(5, 2), cache.inc(5), cache.delete(None), cache.has(None)) == (2, 3, True, False)
+    with pytest.raises(TypeError, match="needs whole numbers"):
+        cache.inc(5, 0.5)
 
 
 def test_flask_s_workers_see_deletes_and_sessions_at_once_and_have_one_winner(cluster):

@@ -1,0 +1,35 @@
+"""Makes a method of the backend and its async twin from one body of steps (`process.steps`)."""
+
+from collections.abc import Callable, Coroutine
+from functools import wraps
+from inspect import unwrap
+from typing import Any, Concatenate
+
+from crdtcache.contrib.adapter import Adapter
+from crdtcache.process.steps import StepsTo
+
+
+def blocking[A: Adapter, **P, T](body: Callable[Concatenate[A, P], StepsTo[T]]) -> Callable[Concatenate[A, P], T]:
+    """Decorator: the method that carries out the steps of `body` in its caller's thread."""
+
+    @wraps(body)
+    def method(self: A, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        return self._run(body(self, *args, **kwargs))
+
+    return method
+
+
+def async_twin[A: Adapter, **P, T](
+    method: Callable[Concatenate[A, P], T],
+) -> Callable[Concatenate[A, P], Coroutine[Any, Any, T]]:
+    """The method that carries out the steps of a `blocking` one in an event loop."""
+    body: Callable[Concatenate[A, P], StepsTo[T]] = unwrap(method)
+
+    @wraps(body)
+    async def twin(self: A, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        return await self._arun(body(self, *args, **kwargs))
+
+    twin.__name__ = f"a{body.__name__}"
+    twin.__qualname__ = body.__qualname__.removesuffix(body.__name__) + twin.__name__
+    twin.__doc__ = f"As `{body.__name__}`, in an event loop."
+    return twin
