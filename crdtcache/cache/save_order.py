@@ -7,10 +7,9 @@ Decision: it is not always dated back that far. A load that began before it woul
 """
 
 from crdtcache.cache.state.node_state import NodeState
-from crdtcache.core.clock import STEP, Reading
-from crdtcache.core.entry import AS_OF, STAMP, Key, Value, Version
-from crdtcache.core.map.crossed_changes import changed_at
-from crdtcache.core.map.load_order import FILL, is_fill
+from crdtcache.core.clock import Reading
+from crdtcache.core.entry import Key, Value, Version, changed_at
+from crdtcache.core.order import as_of_save, just_after
 
 
 def put_save(
@@ -25,10 +24,6 @@ def put_save(
     if entry is None or key in state.table.sums or state.remote.is_counter(key, state.table):
         return backend.put(key, value, expires_at, reading)  # only a plain write resets all registers of a counter
     may_lack_removals = state.cluster.in_sync.is_out or (not has_own_tag and bool(state.cluster.cuts().unreachable))
-    began = changed_at(entry) | (STEP - 1) if may_lack_removals else backend.began(key, reading)
-    # The mark of a fill says that the value is no result of a function.
-    as_of = (began & -STEP) + FILL
-    if began != entry[AS_OF] | (STEP - 1) or not (entry[AS_OF] == entry[STAMP] or is_fill(entry)):
-        as_of += STEP  # this beats the loads that have begun until now, and no delete of `entry` has so low a stamp
-    version = backend.put_loaded(key, value, expires_at, max(as_of, entry[AS_OF]), reading, saves=may_lack_removals)
+    began = just_after(changed_at(entry)) if may_lack_removals else backend.began(key, reading)
+    version = backend.put_loaded(key, value, expires_at, as_of_save(entry, began), reading, saves=may_lack_removals)
     return version or backend.put(key, value, expires_at, reading)

@@ -21,8 +21,7 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple, cast
 
 from crdtcache import Event
-
-_COUNTER_BITS = 16
+from crdtcache.core import clock
 
 PROBE = "probe:"
 """The prefix of the keys that measure replication delay. Each value is the monotonic time of its write, in ns."""
@@ -48,7 +47,7 @@ class LostWrite(NamedTuple):
 
 def stamp_ms(version: str) -> int:
     """The Unix ms in the text of a version."""
-    return int(version[:16], 16) >> _COUNTER_BITS
+    return clock.stamp_ms(int(version[:16], 16))
 
 
 def honours(kind: str, version: str, shown: str | None) -> bool:

@@ -18,20 +18,7 @@ from collections.abc import Iterator, Mapping
 from typing import Final
 
 from crdtcache.core.clock import COUNTER_BITS, PIN, REPEATED, STEP
-from crdtcache.core.entry import (
-    AS_OF,
-    DEAD,
-    LOADING,
-    STAMP,
-    STATE,
-    TOUCH,
-    VALUE,
-    Entry,
-    Key,
-    is_guard,
-    is_pinned,
-    is_session,
-)
+from crdtcache.core.entry import AS_OF, DEAD, LOADING, STAMP, STATE, VALUE, Entry, Key, is_guard, is_pinned, is_session
 from crdtcache.core.map.clears import is_in_namespace
 from crdtcache.core.map.internal_keys import RESERVED, begins_with, cleared_namespace_of, counter_of, is_tag
 from crdtcache.core.map.replication_log import Log
@@ -83,11 +70,6 @@ def _overlaps(name: str | None, key: Key | None) -> bool:
     if other is None:
         return is_in_namespace(name, key)
     return f"{name}:".startswith(f"{other}:") or f"{other}:".startswith(f"{name}:")
-
-
-def changed_at(entry: Entry) -> int:
-    """The time after which a load that follows `entry` is ordered: its `as_of`, or that of a crossing since."""
-    return entry[TOUCH] if entry[TOUCH] % STEP == REPEATED else entry[AS_OF]
 
 
 def is_change(as_of: int, stamp: int) -> bool:

@@ -26,6 +26,7 @@ Source: the error of an offset is half the round trip, as in Cristian (1989).
 from typing import NamedTuple
 
 from crdtcache.core.clock import MS, Reading
+from crdtcache.core.order import slow_clock_ms
 
 __all__ = ["ClockOffset", "Correction", "offset_of", "plausible"]
 
@@ -84,7 +85,7 @@ class Correction:
         self.reason = ""
         self.holds = False
         self.jumped_ns = 0  # when the own wall clock last jumped; older measurements of absent peers are ignored
-        self._half = max_drift_ms // 2
+        self._half = slow_clock_ms(max_drift_ms)
 
     @property
     def ms(self) -> int:

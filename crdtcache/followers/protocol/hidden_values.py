@@ -4,10 +4,11 @@ The successor has values from its disk and from the workers' queues before it ha
 rule is "hidden values" (N13).
 """
 
-from crdtcache.core.clock import COUNTER_BITS, Reading
+from crdtcache.core.clock import Reading
 from crdtcache.core.entry import GHOST, LIVE, STAMP, STATE, VALUE, Entry, Key
 from crdtcache.core.map.counter_value import number_of
 from crdtcache.core.map.internal_keys import is_tag
+from crdtcache.core.order import just_before
 
 
 class HiddenValues:
@@ -19,7 +20,7 @@ class HiddenValues:
 
     def hide(self, last_stamp: int, reading: Reading) -> None:
         """Note the loss of an upstream. `last_stamp` is the latest one that this follower has made or seen."""
-        self._lost_stamp = max(last_stamp, (reading.wall_ms << COUNTER_BITS) - 1)
+        self._lost_stamp = max(last_stamp, just_before(reading.wall_ms))
         self.is_on = True
 
     def shown(self, key: Key, entry: Entry) -> Entry:

@@ -10,19 +10,16 @@ from collections.abc import Iterator
 from contextlib import nullcontext
 from pathlib import Path
 
-from crdtcache.core.clock import stamp_ms
-from crdtcache.core.entry import AS_OF, COUNT, EXPIRES, STAMP, STATE, Entry, Key, is_own_tag, is_pinned, is_session
+from crdtcache.core.entry import COUNT, EXPIRES, STATE, Entry, Key, is_own_tag, is_pinned, is_session
 from crdtcache.core.full_cache.older_sessions import is_older_session
 from crdtcache.core.map.internal_keys import is_tag
-from crdtcache.core.map.load_order import is_fill
+from crdtcache.core.order import Write, kind_of_write
 from crdtcache.storage.backup.contents import BackupKeys
 from crdtcache.storage.backup.files import AnyDatabase
 from crdtcache.storage.change_log.disk_format import decode_accounted, encode_accounted, encode_changes
-from crdtcache.tuning import Tuning
 
 SESSIONS = "sessions"
 RESULTS = "results"
-_LOAD_MS = Tuning().load_ms()
 
 
 def finish_restore(target: Path, contents: BackupKeys, context: bytes, *, is_whole: bool) -> Counter[str]:
@@ -59,6 +56,5 @@ def _kind_of(key: Key, entry: Entry, saver: int) -> str:
         return ""
     if is_session(entry) or (not saver and is_older_session(key, entry)):
         return SESSIONS
-    # An `add`, such as that of a redeemed code, is dated back further than any load.
-    is_added = stamp_ms(entry[STAMP]) - stamp_ms(entry[AS_OF]) >= _LOAD_MS
-    return RESULTS if entry[AS_OF] != entry[STAMP] and not (is_added or is_fill(entry)) else ""
+    # An `add`, such as that of a redeemed code, stays.
+    return RESULTS if kind_of_write(entry) in (Write.LOAD, Write.WRITE_THROUGH) else ""

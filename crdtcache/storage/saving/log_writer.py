@@ -7,15 +7,13 @@ delete it too. The values are synced before that transaction commits, so it name
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager
-from functools import reduce
 from itertools import chain
-from operator import or_
 from typing import Final
 
-from crdtcache.core.clock import PIN
 from crdtcache.core.entry import GHOST, LIVE, STATE, VALUE, Entry, Key, is_pinned, is_session
 from crdtcache.core.map.checkpoint import Accounted
 from crdtcache.core.map.entry_columns import EntryColumns
+from crdtcache.core.order import may_pin_any
 from crdtcache.core.replica import Replica
 from crdtcache.core.value_bytes import wire_size
 from crdtcache.native import untracked
@@ -265,7 +263,7 @@ def _are_plain(entries: EntryColumns, inline_bytes: int) -> bool:
     """Whether all are as those of a bulk job: values for the value log, whose ghosts keep nothing of them."""
     may_be_session = entries.touches != entries.stamps
     may_be_regional = tuple in map(type, entries.keys)
-    if may_be_session or may_be_regional or {*entries.states} != {LIVE} or reduce(or_, entries.stamps) & PIN:
+    if may_be_session or may_be_regional or {*entries.states} != {LIVE} or may_pin_any(entries.stamps):
         return False
     sizes = list(map(wire_size, entries.values))
     return min(sizes) > _INLINE_BYTES and max(sizes) <= inline_bytes

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from crdtcache.core.entry import AS_OF, STAMP
+from crdtcache.core.entry import AS_OF
 from sim.engine.manual import FAST, World
 from tests.protocol.test_large_values import linked
 
@@ -85,7 +85,7 @@ def test_a_tombstone_is_kept_until_no_load_from_before_it_can_arrive() -> None:
     world.check()
 
 
-def test_a_very_long_load_is_stored_as_if_it_had_begun_later_unless_the_key_has_changed() -> None:
+def test_a_very_long_load_keeps_its_beginning_and_is_stored_unless_the_key_has_changed() -> None:
     world = World("a")
     quiet, changed = began(world, "a", "quiet"), began(world, "a", "changed")
     world.delete("a", "changed")
@@ -95,7 +95,7 @@ def test_a_very_long_load_is_stored_as_if_it_had_begun_later_unless_the_key_has_
     assert not store(world, "a", "old", changed, "changed")
     entry = world.held("a", "quiet")
     assert entry is not None
-    assert (entry[STAMP] - entry[AS_OF]) >> 16 == FAST.load_ms()
+    assert entry[AS_OF] == quiet
 
 
 def announce(world: World, name: str, lasting_ms: int = 5_000) -> bool:

@@ -1,0 +1,116 @@
+"""Tells whether keys have changed since a moment, such as a miss, or the start of a request, a run or a transaction.
+
+    100 ms   a request on `a` reads a row, for a page or a fill with the row's tag
+    105 ms   `b` changes the row. Its clock is 30 ms slow, so it invalidates the tag at 75
+    110 ms   that reaches `a`, before the request has read the version of the tag
+
+So the change of another process counts as later if it is stamped shortly before the moment (`core.order`).
+
+That alone would render a hot page for each request in the half second after an invalidation. A request does not know
+its tags beforehand. So it notes the time of `tags.ANY`, which rises whenever an invalidation arrives, by the rule
+"crossed changes" (A6). A recent invalidation then counts as later only if that time has risen since.
+"""
+
+from collections.abc import Sequence
+from typing import Final
+
+from crdtcache.cache.state.node_state import NodeState
+from crdtcache.cache.tags import ANY
+from crdtcache.core.clock import Reading
+from crdtcache.core.entry import ORIGIN, STAMP, Entry, Key, changed_at, is_own_tag
+from crdtcache.core.order import (
+    Moment,
+    Write,
+    changed_since,
+    is_dated_back,
+    just_before,
+    kind_of_write,
+    slow_clock_ms,
+    without_kind,
+)
+
+_MOST_NOTED: Final = 4_096
+
+
+class Changes:
+    """Takes the moments of one node, and compares the changes of keys with them. The keys are in their stored form."""
+
+    def __init__(self, state: NodeState) -> None:
+        self._state = state
+        #: For the changes of tags that have counted as later, the time of `ANY` by which they had arrived.
+        self._arrived_by: dict[tuple[Key, int], int] = {}
+
+    @property
+    def slow_ms(self) -> int:
+        """How far the clock of a change may be behind. A node that never hears of another process has only one."""
+        state = self._state
+        return 0 if state.driver is None else slow_clock_ms(state.backend.tuning.max_drift_ms)
+
+    def now(self) -> Moment:
+        """This moment. It takes no lock."""
+        return Moment(self._state.wall_ms(), self._state.backend.clock.last)
+
+    def now_in_request(self, began: int = 0) -> Moment:
+        """As `now`, with the latest invalidation that this process has heard of."""
+        return Moment(self._state.wall_ms(), self._state.backend.clock.last, self.heard(ANY), began)
+
+    def ago(self, age_ms: int) -> Moment:
+        """A past moment, of which only the time is known."""
+        return Moment(self._state.wall_ms() - age_ms)
+
+    def heard(self, key: Key) -> int:
+        """The time of the latest change of `key` that this process knows without asking, or 0. It takes no lock."""
+        entry = self._entry(key)
+        return 0 if entry is None else without_kind(changed_at(entry))
+
+    def since(self, keys: Sequence[Key], moment: Moment, *, full_wait: bool) -> bool:
+        """Whether one of `keys` may have changed since `moment`. A follower first fetches the entries that it lacks."""
+        if not keys:
+            return False
+
+        def decide(_: Reading) -> bool:
+            changed = [self.has_changed(key, moment) for key in keys]  # all, so that each arrival is noted
+            return any(changed)
+
+        needs_any = moment.heard is not None and not all(map(is_own_tag, keys))
+        too_early = just_before(moment.wall_ms - self.slow_ms)
+        return self._state.decide_by_versions(
+            decide, [*keys, ANY] if needs_any else keys, too_early, full_wait=full_wait
+        )
+
+    def has_changed(self, key: Key, moment: Moment) -> bool:
+        """As `since`, inside a decision that names `key` and `ANY`. A key without an answer counts as changed."""
+        backend = self._state.backend
+        if self._state.remote.is_unanswered(key):
+            return True
+        entry = self._entry(key)
+        change = backend.latest(key)
+        if entry is not None and kind_of_write(entry, backend.tuning) is Write.WRITE_THROUGH:
+            change = max(change, entry[STAMP])  # its function may have committed as late as that
+        if entry is not None and entry[ORIGIN] == backend.origin and change <= entry[STAMP]:
+            if entry[STAMP] <= moment.stamp:
+                return False
+            if not is_dated_back(entry):
+                return True
+        # Note an arrival also if the stamp alone would answer, so that the next request knows that it came earlier.
+        may_be_late = moment.heard is None or self._may_have_arrived(key, change, moment, moment.heard)
+        return changed_since(moment, change, self.slow_ms if may_be_late else 0)
+
+    def _may_have_arrived(self, tag: Key, change: int, moment: Moment, heard: int) -> bool:
+        """Whether the `change` of `tag` may have arrived after `moment`, when this process had `heard` that much."""
+        if is_own_tag(tag):
+            return False  # a function reads the versions of its own tags before it runs
+        latest = self._state.backend.latest(ANY)
+        if latest <= heard or not changed_since(moment, min(change, latest), self.slow_ms):
+            return False
+        if len(self._arrived_by) >= _MOST_NOTED:
+            self._arrived_by.clear()
+        return self._arrived_by.setdefault((tag, change), latest) > heard
+
+    def _entry(self, key: Key) -> Entry | None:
+        state = self._state
+        entry = state.table.entries.get(key)
+        if entry is None and state.remote.exists:
+            shared = state.table.shared_version(key, 0)
+            return shared if shared is not None and shared[STAMP] else None
+        return entry

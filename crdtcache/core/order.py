@@ -1,0 +1,229 @@
+"""Answers two questions about the order of writes: "has this key changed since then?" and "what wrote this entry?".
+
+Only `core` computes with the bits of a stamp (`clock` describes them). All other folders treat a stamp as a number that
+can be compared, and ask this module for the rest. `native/stamps.h` has the same constants for the C code.
+
+A plain write is ordered by its stamp. Other writes are dated back: their `as_of` is earlier than their stamp, so that a
+delete which is still on its way beats them. The low bits of such an `as_of` are a mark, which tells these writes apart.
+
+    write           is ordered by                    mark
+    set, delete     its stamp                        none
+    save            the entry that it replaces       `SAVE`
+    fill            its miss                         `FILL` or `FILL_AFTER_CHANGE`
+    load            its beginning (A1)               `LOAD`
+    write-through   a stamp from its beginning (A3)  0
+    add             `load_ms` before its stamp       0, or that of a load if the key has changed since
+"""
+
+from collections.abc import Iterable
+from enum import Enum, auto
+from functools import reduce
+from operator import or_
+from typing import Final, NamedTuple
+
+from crdtcache.core.clock import COUNTER_BITS, HAS_TAGS, NEW_SESSION, PIN, SESSION, STEP, stamp_ms
+from crdtcache.core.entry import AS_OF, DEAD, EXPIRES, STAMP, STATE, VALUE, Entry, changed_at, is_pinned
+from crdtcache.tuning import Tuning
+
+LOAD: Final = STEP - 1
+#: The process of this fill knew no recent change of the key.
+FILL: Final = LOAD - 2
+FILL_AFTER_CHANGE: Final = LOAD - 4
+SAVE: Final = LOAD - 6
+
+_DEFAULTS: Final = Tuning()
+
+
+# ---- stamps -------------------------------------------------------------------------------------------------------
+
+
+def stamp_at(wall_ms: int) -> int:
+    """The least stamp of a write at the Unix time `wall_ms`."""
+    return wall_ms << COUNTER_BITS
+
+
+def just_before(wall_ms: int) -> int:
+    """The `as_of` that beats each write before the Unix time `wall_ms`, and loses to all others."""
+    return stamp_at(wall_ms) - 1
+
+
+def just_after(change: int) -> int:
+    """The `as_of` that beats the `change`, and loses to the next stamp."""
+    return change | LOAD
+
+
+def without_kind(stamp: int) -> int:
+    """A stamp or an `as_of` without its low bits, so that all writes which follow one change are equal."""
+    return stamp & -STEP
+
+
+def with_kind_of(stamp: int, other: int) -> int:
+    """A new `stamp` for the write that had the stamp `other`. It still shows whether that is pinned or has tags."""
+    return stamp | other % STEP
+
+
+def marked(as_of: int, mark: int) -> int:
+    """The least `as_of` with this `mark` that is not below the given one."""
+    return as_of + (mark - as_of) % STEP
+
+
+def has_kind(stamp: int) -> bool:
+    """Whether the write with this `stamp` is pinned, has tags or is a guard."""
+    return stamp % STEP != 0
+
+
+def has_tags(stamp: int) -> bool:
+    """Whether the write with this `stamp` is an unpinned value with tags."""
+    return stamp % STEP == HAS_TAGS
+
+
+def pins(stamp: int) -> bool:
+    """Whether the write with this `stamp` is pinned."""
+    return stamp % STEP == PIN
+
+
+def may_pin_any(stamps: Iterable[int]) -> bool:
+    """False if none of many writes is pinned. It is much faster than `pins` for each."""
+    return reduce(or_, stamps, 0) & PIN != 0
+
+
+def flags_session(stamp: int) -> bool:
+    """Whether a follower's touch with this `stamp` changes no expiry, but says that its key is a session (V6)."""
+    return stamp & SESSION != 0
+
+
+def flags_new_session(stamp: int) -> bool:
+    """Whether it also says that the session has had no request but its first."""
+    return stamp & NEW_SESSION == NEW_SESSION
+
+
+# ---- has this key changed since then? -----------------------------------------------------------------------------
+
+
+class Moment(NamedTuple):
+    """A point in the life of one process, such as a miss, or the start of a request, a run or a transaction."""
+
+    #: The Unix time by the clock of the node.
+    wall_ms: int
+    #: The greatest stamp that the process had issued or accepted. It orders the changes within one millisecond.
+    last_stamp: int = 0
+    #: The time of the latest invalidation of any tag that the process had heard of, if that was noted.
+    heard: int | None = None
+    #: Only for a moment that concerns one key: the `as_of` of a load that began then. It is above each known change.
+    began: int = 0
+
+    @property
+    def stamp(self) -> int:
+        """Each later write of this process has a greater stamp."""
+        return just_after(max(self.last_stamp, just_before(self.wall_ms)))
+
+
+def slow_clock_ms(max_drift_ms: int) -> int:
+    """How far the clock of another process may be behind. A clock that is further off is corrected (T3)."""
+    return max_drift_ms // 2
+
+
+def changed_since(moment: Moment, change: int, slow_ms: int) -> bool:
+    """Whether the change with the `as_of` `change` may have been made after `moment`.
+
+    `slow_ms` is `slow_clock_ms`. It is 0 for a change that was stamped by the same clock as `moment`.
+
+    >>> moment = Moment(wall_ms=1_000)
+    >>> changed_since(moment, stamp_at(970), 0), changed_since(moment, stamp_at(970), 500)
+    (False, True)
+    """
+    if change <= moment.began:
+        return False
+    if change > moment.stamp:
+        return True
+    return slow_ms > 0 and stamp_ms(change) >= moment.wall_ms - slow_ms
+
+
+def removed_at(entry: Entry | None) -> int:
+    """The time of the delete or clear that `entry` stands for; 0 for a value, an expired entry or none.
+
+    A replica shows an absent key as a tombstone without a stamp, which names the key's latest clear.
+    """
+    if entry is None or entry[STATE] != DEAD or entry[EXPIRES]:
+        return 0
+    if entry[STAMP]:
+        return changed_at(entry)
+    clear = entry[VALUE]
+    return clear[0] if isinstance(clear, tuple) else 0
+
+
+def as_of_fill(missed: Moment, replaced: Entry | None, max_drift_ms: int) -> int:
+    """The `as_of` of a fill (A7): the time of its miss, unless the `replaced` entry is later."""
+    changed = 0 if replaced is None else changed_at(replaced)
+    knows_a_change = stamp_ms(max(missed.began, changed)) > missed.wall_ms - max_drift_ms
+    earliest = max(missed.began, changed, without_kind(just_before(missed.wall_ms)))
+    return marked(earliest, FILL_AFTER_CHANGE if knows_a_change else FILL)
+
+
+def as_of_save(replaced: Entry, began: int) -> int:
+    """The `as_of` of a save that is dated back to `began`, the time of a load."""
+    as_of = without_kind(began) + SAVE
+    if began != just_after(replaced[AS_OF]) or not was_set(replaced):
+        as_of += STEP  # this beats the loads that have begun until now, and no delete of `replaced` has so low a stamp
+    return max(as_of, replaced[AS_OF])
+
+
+# ---- what wrote this entry? ---------------------------------------------------------------------------------------
+
+
+class Write(Enum):
+    """The kinds of writes that an entry can show."""
+
+    #: A `set` or a delete, or the invalidation of a tag.
+    PLAIN = auto()
+    #: A `set` after a miss.
+    FILL = auto()
+    #: A `set` that needs its key to exist.
+    SAVE = auto()
+    #: The result of a function, or the creation of a tag. An unpinned `add` soon after a change looks the same.
+    LOAD = auto()
+    #: A value of `writes` or `put`.
+    WRITE_THROUGH = auto()
+    #: An `add` or a lock.
+    ADD = auto()
+
+
+_OF_MARK: Final = {FILL: Write.FILL, FILL_AFTER_CHANGE: Write.FILL, SAVE: Write.SAVE}
+_OF_SET: Final = (Write.PLAIN, Write.FILL, Write.SAVE)
+
+
+def kind_of_write(entry: Entry, tuning: Tuning = _DEFAULTS) -> Write:
+    """What has written `entry`. The `tuning` is needed only to tell a write-through from an `add`."""
+    if not is_dated_back(entry):
+        return Write.PLAIN
+    if is_pinned(entry):
+        return Write.ADD
+    mark = entry[AS_OF] % STEP
+    if mark:
+        return _OF_MARK.get(mark, Write.LOAD)
+    is_recent = stamp_ms(entry[STAMP] - entry[AS_OF]) < tuning.load_ms()
+    return Write.WRITE_THROUGH if is_recent else Write.ADD
+
+
+def is_dated_back(entry: Entry) -> bool:
+    """Whether `entry` is of any kind but `Write.PLAIN`."""
+    return entry[AS_OF] != entry[STAMP]
+
+
+def was_set(entry: Entry) -> bool:
+    """Whether a call of `set` has written the value of `entry`, however that is ordered."""
+    return kind_of_write(entry) in _OF_SET
+
+
+def is_unaware_of(fill: Entry, removed: int, max_drift_ms: int) -> bool:
+    """Whether the process of `fill` did not know the removal at `removed`, which a slow clock may have dated early."""
+    if fill[AS_OF] % STEP != FILL or removed >= without_kind(fill[AS_OF]):
+        return False
+    return changed_since(Moment(stamp_ms(fill[AS_OF])), removed, slow_clock_ms(max_drift_ms))
+
+
+def recent_as_of(entry: Entry, tuning: Tuning) -> int:
+    """The `as_of` by which `entry` is compared with forgotten changes. A long load (A2) counts as `load_ms` old."""
+    if entry[AS_OF] % STEP != LOAD:
+        return entry[AS_OF]
+    return max(entry[AS_OF], entry[STAMP] - stamp_at(tuning.load_ms()))
