@@ -150,7 +150,6 @@ def test_nor_does_it_run_in_a_task_group_of_such_a_refresh(node, clock, caplog):
 @pytest.mark.parametrize(
     ("options", "cause"),
     [
-        ({"background": False, "stale_ttl": 60, "soft_timeout": 1}, "needs background=True"),
         ({"background": True}, "no effect without refresh_ahead= or stale_ttl="),
         ({"background": "no", "refresh_ahead": 0.8}, "True or False"),
     ],

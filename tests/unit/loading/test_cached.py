@@ -524,8 +524,8 @@ def test_threads_that_miss_together_wait_for_one_run(node, runs):
     assert node._flights._by_key == {}
 
 
-def test_one_caller_refreshes_an_old_result_also_without_single_flight(node, clock, runs):
-    @node.cached(ttl=60, stale_ttl=300, single_flight=False)
+def test_one_caller_refreshes_ahead_also_without_single_flight(node, clock, runs):
+    @node.cached(ttl=100, refresh_ahead=0.5, single_flight=False)
     def load() -> int:
         runs.append(1)
         if len(runs) > 1:
@@ -717,32 +717,6 @@ def test_ttl_jitter_shortens_what_is_not_given_in_a_set(clock):
     assert node.ttl("exactly") == 100
     assert 40 <= node.ttl("loaded:1") < 50
     assert 40 <= node.ttl("got") < 50
-
-
-def test_what_is_stale_is_refreshed_by_one_caller_and_served_to_the_others(node, clock, runs):
-    inside, go_on = threading.Event(), threading.Event()
-
-    @node.cached(key="k", ttl=10, stale_ttl=5)
-    def load() -> str:
-        runs.append(1)
-        if len(runs) == 2:
-            inside.set()
-            assert go_on.wait(10)
-        return f"run {len(runs)}"
-
-    assert load() == "run 1"
-    assert node.ttl("k") == 15
-    clock.tick(10)
-    results: list = []
-    refreshing = threading.Thread(target=lambda: results.append(load()))
-    refreshing.start()
-    assert inside.wait(10)
-    assert [load(), load()] == ["run 1"] * 2  # at once, while the other one refreshes it
-    go_on.set()
-    refreshing.join(10)
-    assert results == ["run 2"]
-    assert load() == "run 2"
-    assert len(runs) == 2
 
 
 def test_what_is_stale_is_served_where_the_function_fails(node, clock, runs, caplog):

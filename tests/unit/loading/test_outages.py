@@ -125,3 +125,21 @@ def test_an_outage_is_known_by_its_kind(error, is_outage):
 def test_stale_on_takes_classes_of_exceptions(errors):
     with pytest.raises(ConfigError, match="stale_on="):
         Source(stale_on=errors)
+
+
+@pytest.mark.parametrize(("error", "is_named"), [(ZeroDivisionError(), True), (PermissionError(), False)])
+def test_a_condition_names_an_unknown_error_that_has_ended_a_result(error, is_named):
+    source = Source()
+    source.errors[0] = error
+    with pytest.raises(type(error)):
+        source.load(0)
+    shown = str(source.cache.status())
+    assert (type(error).__name__ in shown, "stale_on=" in shown) == (is_named, is_named)
+
+
+def test_a_refusal_of_an_explicit_refresh_ends_the_result():
+    source = Source()
+    source.errors[0] = PermissionError()
+    with pytest.raises(PermissionError):
+        source.load.refresh(0)
+    assert source.load.peek(0) is MISSING

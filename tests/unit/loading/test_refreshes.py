@@ -49,8 +49,7 @@ def test_one_node_of_the_cluster_refreshes(why):
     with MemoryCluster(2) as cluster, ThreadPoolExecutor(2) as pool:
         one, two = (Source(node, stale_ttl="1h") for node in cluster)
         one.load()
-        if why != "stale":  # others wait only for a slow function
-            one.load._loader.pace.took_s = 1
+        one.load._loader.pace.took_s = 1  # others wait only for a slow function
         if why == "stale":
             cluster.advance("11s")
         elif why == "tag":
@@ -62,14 +61,14 @@ def test_one_node_of_the_cluster_refreshes(why):
         eventually(lambda: len(one.threads) == 2)
         cluster.advance()
         other = pool.submit(two.load)
-        eventually(other.done if why == "stale" else lambda: two.cache._flights.find("k:0"))
+        eventually(lambda: two.cache._flights.find("k:0"))
         one.gate.set()
-        assert (refresh.result(), other.result(), two.threads) == (2, 1 if why == "stale" else 2, [])
+        assert (refresh.result(), other.result(), two.threads) == (2, 2, [])
         assert cluster.converged()
         assert sorted(two.cache) == ["__tag__:all", "k:0"]
 
 
-def test_a_refresh_that_is_cancelled_starts_the_pause():
+def test_a_refresh_that_is_cancelled_is_no_failure():
     clock, runs = FakeClock(), []
 
     @Node(clock=clock).cached(ttl=10, stale_ttl="1h")
@@ -85,8 +84,6 @@ def test_a_refresh_that_is_cancelled_starts_the_pause():
         clock.tick(11)
         with deadline:
             await load()
-        assert (await load(), len(runs)) == (1, 2)
-        clock.tick(1)
         assert await load() == 3
 
     deadline = trio.CancelScope()

@@ -123,8 +123,6 @@ def test_a_refresh_runs_in_its_caller():
     clock.tick(6)
     rows()
     assert threads == [threading.current_thread()] * 2
-    with pytest.raises(ConfigError, match="background=True"):
-        cache.cached(ttl=10, stale_ttl=10, soft_timeout=1)(lambda: None)
 
 
 @dataclasses.dataclass

@@ -1,0 +1,203 @@
+"""Who waits for the refresh of a stale result, who takes that result instead, and who takes a cancelled run over."""
+
+import asyncio
+import inspect
+import socket
+
+import pytest
+
+from crdtcache import Node
+from crdtcache.loading.misses import miss
+from crdtcache.testing import FakeClock
+from crdtcache.timeouts import TIMEOUTS
+from tests.memory import MemoryCluster
+from tests.waiting import aeventually
+
+
+class Database:
+    """Its rows are "old" until `age`. From then on, each query waits for `answer`."""
+
+    def __init__(self, cache=None, name="row", **options):
+        self.cache = Node(clock=FakeClock()) if cache is None else cache
+        self.queries, self.outcome, self.gate = [], "old", asyncio.Event()
+        options = {"key": name + ":{key}", "ignore": ["caller"], "ttl": 10, "stale_ttl": "1d", **options}
+        self.row = self.cache.cached(**options)(self.query)
+        self.gate.set()
+
+    async def query(self, key, caller=None):
+        self.queries.append(key if caller is None else caller)
+        await self.gate.wait()
+        if isinstance(self.outcome, Exception):
+            raise self.outcome
+        return self.outcome
+
+    async def warm(self):
+        for key in range(9):
+            await self.row(key)
+        self.hang()
+
+    def hang(self):
+        self.queries.clear()
+        self.gate.clear()
+
+    def answer(self, outcome):
+        self.outcome = outcome
+        self.gate.set()
+
+    async def running(self, key, caller=None):
+        """The task of a caller that runs the query."""
+        before = len(self.queries)
+        task = asyncio.create_task(self.row(key, caller))
+        await aeventually(lambda: len(self.queries) > before)
+        return task
+
+    async def waiting(self, key, caller=None):
+        """The task of a caller that waits for another one."""
+        flight = self.cache._flights.find(f"row:{key}")
+        before = len(flight.wakers)
+        task = asyncio.create_task(self.row(key, caller))
+        await aeventually(lambda: len(flight.wakers) > before)
+        return task
+
+
+async def stale(clock=None, **options):
+    clock = clock or FakeClock()
+    database = Database(Node(clock=clock), **options)
+    await database.warm()
+    clock.tick(11)
+    return database
+
+
+def in_asyncio(test):
+    def run(**arguments):
+        asyncio.run(asyncio.wait_for(test(**arguments), 60))
+
+    run.__signature__ = inspect.signature(test)
+    return run
+
+
+@pytest.mark.parametrize("options", [{}, {"soft_timeout": "1m"}])
+@pytest.mark.parametrize(("outcome", "got"), [("new", "new"), (TimeoutError(), "old"), (PermissionError(), None)])
+@in_asyncio
+async def test_callers_wait_for_the_outcome_of_a_refresh(outcome, got, options):
+    database = await stale(**options)
+    calls = [await database.running(0), await database.waiting(0), await database.waiting(0)]
+    database.answer(outcome)
+    results = await asyncio.gather(*calls, return_exceptions=True)
+    assert ([each if isinstance(each, str) else None for each in results], database.queries) == ([got] * 3, [0])
+
+
+@in_asyncio
+async def test_the_soft_timeout_ends_the_wait_but_not_the_run():
+    database = await stale(soft_timeout="10ms")
+    refresh = await database.running(0)
+    assert await database.row(0) == "old"
+    database.answer("new")
+    assert await refresh == "new"
+
+
+@pytest.mark.parametrize(("soft_timeout", "got"), [("10ms", "old"), ("1m", "new")])
+@in_asyncio
+async def test_the_soft_timeout_ends_the_wait_for_another_node(soft_timeout, got):
+    with MemoryCluster(2) as cluster:
+        one, two = (Database(node, soft_timeout=soft_timeout) for node in cluster)
+        await one.warm()
+        cluster.advance("11s")
+        refresh = await one.running(0)
+        cluster.advance()
+        other = asyncio.create_task(two.row(0))
+        await aeventually(other.done if got == "old" else lambda: two.cache._flights.find("row:0"))
+        one.answer("new")
+        assert (await refresh, await other, two.queries) == ("new", got, [])
+
+
+@in_asyncio
+async def test_nobody_with_an_old_result_waits_for_a_hung_refresh(monkeypatch):
+    database = await stale()
+    refresh = await database.running(0)
+    monkeypatch.setattr(TIMEOUTS, "quick_flight_s", 0.01)
+    assert (await database.row(0), refresh.done()) == ("old", False)
+
+
+@in_asyncio
+async def test_behind_three_hung_refreshes_only_one_caller_probes_and_those_without_a_result_go_on(monkeypatch):
+    database = await stale()
+    calls = [await database.running(key) for key in range(3)]
+    monkeypatch.setattr(database.row._loader.pace, "usual_s", 0.0)
+    monkeypatch.setattr(TIMEOUTS, "quick_flight_s", 0.0)
+    calls.append(await database.running(3))
+    assert [await database.row(key) for key in range(4, 9)] == ["old"] * 5
+    calls.append(await database.running("cold"))
+    database.answer("new")
+    assert await asyncio.gather(*calls, database.row(8)) == ["new"] * 6
+
+
+@pytest.mark.parametrize(("hosts", "probes"), [("aa", 1), ("ab", 2)])
+@in_asyncio
+async def test_the_functions_and_processes_of_a_host_take_turns_to_probe(hosts, probes, monkeypatch):
+    with MemoryCluster(2) as cluster:
+        first, neighbour, remote = Database(cluster[0]), Database(cluster[0], "b"), Database(cluster[1], "c")
+        healthy = Database(cluster[0], "d")
+        for each in first, neighbour, remote, healthy:
+            await each.warm()
+        cluster.advance("11s")
+        for each in first, neighbour, remote:
+            each.answer(TimeoutError())
+            await each.row(0)
+        cluster.advance("2s")
+        first.hang(), neighbour.hang(), remote.queries.clear(), healthy.answer("new")
+        monkeypatch.setattr(socket, "gethostname", lambda: hosts[0])
+        probe = await first.running(0)
+        cluster.advance()
+        assert (await neighbour.row(0), await healthy.row(0)) == ("old", "new")
+        monkeypatch.setattr(socket, "gethostname", lambda: hosts[1])
+        assert (await remote.row(0), len(first.queries + neighbour.queries + remote.queries)) == ("old", probes)
+        first.answer("new")
+        assert await probe == "new"
+
+
+@in_asyncio
+async def test_the_turn_rests_after_a_slow_probe():
+    database = await stale(clock := FakeClock())
+    database.answer(TimeoutError())
+    await database.row(0)
+    clock.tick(1)
+    database.hang()
+    probe = await database.running(0)
+    clock.tick(2)
+    database.answer(TimeoutError())
+    await probe
+    database.answer("new")
+    clock.tick(4)
+    assert await database.row(0) == "old"
+    clock.tick(1)
+    assert await database.row(0) == "new"
+
+
+@in_asyncio
+async def test_a_failure_of_last_night_makes_nobody_take_the_old_result():
+    database = await stale(clock := FakeClock())
+    database.answer(TimeoutError())
+    for key in range(5):
+        await database.row(key)
+    clock.tick("8h")
+    database.hang()
+    calls = [await database.running(0), await database.waiting(0), await database.running(1)]
+    database.answer("new")
+    assert await asyncio.gather(*calls) == ["new"] * 3
+
+
+@pytest.mark.parametrize("key", [0, "cold"])
+@in_asyncio
+async def test_the_caller_that_came_last_takes_a_cancelled_run_over(key, monkeypatch):
+    monkeypatch.setattr(miss, "_TAKEOVER_S", 60)
+    database = await stale()
+    calls = [await database.running(key, 0)]
+    calls += [await database.waiting(key, caller) for caller in range(1, 6)]
+    for runs, cancelled in (2, [0]), (3, [5, 4]):
+        for caller in cancelled:
+            calls[caller].cancel()
+        await aeventually(lambda runs=runs: len(database.queries) == runs)
+        await aeventually(lambda runs=runs: len(database.cache._flights.find(f"row:{key}").wakers) == 8 - 2 * runs)
+    database.answer("new")
+    assert (await asyncio.gather(*calls[1:4]), database.queries) == (["new"] * 3, [0, 5, 3])
