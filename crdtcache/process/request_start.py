@@ -4,40 +4,41 @@ import weakref
 from math import ceil
 from typing import Final, Protocol
 
+from crdtcache.core.order import Moment
 from crdtcache.process.wait import now
 
 
-class Stamps(Protocol):
-    """The clock of a node."""
+class Moments(Protocol):
+    """The clock of a node (`cache.changes`)."""
 
-    def known_stamps(self) -> tuple[int, int]:
-        """The latest stamp, and the latest invalidation of a tag, that this process knows."""
+    def now_in_request(self) -> Moment:
+        """This moment."""
+
+    def ago(self, age_ms: int) -> Moment:
+        """A past moment."""
 
 
-_of_pages: Final[set[weakref.ref[Stamps]]] = set()
+_of_pages: Final[set[weakref.ref[Moments]]] = set()
 
 
-def note_starts_for(stamps: Stamps) -> None:
+def note_starts_for(clock: Moments) -> None:
     """From now on, have each request read this clock when it begins."""
-    _of_pages.add(weakref.ref(stamps, _of_pages.discard))
+    _of_pages.add(weakref.ref(clock, _of_pages.discard))
 
 
 class RequestStart:
     """The moment at which the cache first saw a request."""
 
-    __slots__ = ("_began_s", "_stamps")
+    __slots__ = ("_began_s", "_moments")
 
     def __init__(self) -> None:
         self._began_s = now()
-        self._stamps: dict[weakref.ref[Stamps], tuple[int, int]] = {}
+        self._moments: dict[weakref.ref[Moments], Moment] = {}
         for each in _of_pages.copy():  # unlike `tuple`, it is safe from a garbage collection that drops a node
-            if (stamps := each()) is not None:
-                self._stamps[each] = stamps.known_stamps()
+            if (clock := each()) is not None:
+                self._moments[each] = clock.now_in_request()
 
-    def age_ms(self) -> int:
-        """The time since that moment, rounded up."""
-        return ceil(1_000 * (now() - self._began_s))
-
-    def stamps_of(self, stamps: Stamps) -> tuple[int, int]:
-        """What one node knew at that moment."""
-        return self._stamps.get(weakref.ref(stamps), (0, 0))
+    def moment_of(self, clock: Moments) -> Moment:
+        """That moment in the life of one node. A node that got its first page only later has heard nothing before."""
+        noted = self._moments.get(weakref.ref(clock))
+        return noted or clock.ago(ceil(1_000 * (now() - self._began_s)))._replace(heard=0)

@@ -66,9 +66,9 @@ def _depend_on_unstored(run: Run, source: Source, load: Load) -> None:
     cache = source.cache
     key = cache.converter.as_key(load.key)
     as_of = load.as_of or cache.began(key)
-    lag = SourceLag(source.rule.lag_ms, run.began[0], shortens=False) if source.rule.lag_ms else None
+    lag = SourceLag(source.rule.lag_ms, run.began.wall_ms, shortens=False) if source.rule.lag_ms else None
     hidden = cache.reader.visible(key)
-    is_outdated = load.is_private or cache.invalidations.may_have_changed(key, run.began)
+    is_outdated = load.is_private or cache.changes.since([key], run.began, full_wait=True)
     is_unsure = is_outdated or cache.presence_of(key).is_unanswered or cache.reader.peek(key) is not MISSING
     version = None
     if hidden is not None and not is_unsure:

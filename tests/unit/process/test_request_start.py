@@ -4,6 +4,7 @@ import gc
 
 import pytest
 
+from crdtcache.core.order import Moment
 from crdtcache.process.request_start import RequestStart, note_starts_for
 
 
@@ -11,8 +12,8 @@ class Clock:
     def __init__(self):
         self.cycle = self
 
-    def known_stamps(self):
-        return 7, 5
+    def now_in_request(self):
+        return Moment(7, 5)
 
 
 @pytest.mark.parametrize("allocations", range(8))
@@ -28,4 +29,4 @@ def test_a_node_may_be_collected_while_a_request_starts(allocations):
         start = RequestStart()
     finally:
         gc.set_threshold(*usual)
-    assert start.stamps_of(kept) == (7, 5)
+    assert start.moment_of(kept) == Moment(7, 5)
