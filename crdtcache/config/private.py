@@ -15,6 +15,7 @@ import os
 import sys
 from collections.abc import Mapping
 from functools import cache
+from pathlib import PurePath
 from typing import Any, Final
 
 from crdtcache.config.settings import ARGUMENTS, Settings
@@ -45,13 +46,18 @@ def wants_privacy() -> bool:
 def _runs_unittest() -> bool:
     """Whether this is the runner of Django or of the standard library. Both import the application before any hook."""
     is_django = sys.argv[1:2] == ["test"] and "django.core.management" in sys.modules
-    main = getattr(sys.modules.get("__main__"), "__spec__", None)
-    return is_django or getattr(main, "name", "") == "unittest.__main__"
+    return is_django or _main_module() == "unittest.__main__"
+
+
+def _main_module() -> str:
+    """The module that `python -m` has run; "" for a script."""
+    return getattr(getattr(sys.modules.get("__main__"), "__spec__", None), "name", "")
 
 
 def runs_tests() -> bool:
-    """Whether this process is a known runner of tests."""
-    return _runs_unittest() or "_pytest.config" in sys.modules
+    """Whether this process has loaded our plugin, or was started as a runner of tests. An import of pytest is none."""
+    is_pytest = _main_module() == "pytest.__main__" or PurePath(*sys.argv[:1]).name in ("pytest", "py.test")
+    return is_pytest or "crdtcache.contrib.pytest" in sys.modules or _runs_unittest()
 
 
 def is_test_run() -> bool:

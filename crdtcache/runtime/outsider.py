@@ -6,6 +6,7 @@ instead: a process whose changes no replica and no disk has got exits with a sta
 """
 
 import logging
+from typing import Final
 
 from crdtcache.cache.state.node_state import NodeState
 from crdtcache.config.addresses import DEFAULT_PORT, parse_peers
@@ -15,6 +16,12 @@ from crdtcache.network.other_clusters import production_beside
 from crdtcache.network.run_phase import NetworkState, Phase, Running
 from crdtcache.process.exit_hooks import at_exit, fail_at_exit, not_at_exit
 lazy from crdtcache.runtime.roles import Roles
+
+_LOST: Final = "no replica and no disk has got the last changes of this process, so it exits with an error"
+_FIRST_DEPLOY: Final = (
+    "It has never reached a peer. Before the first deploy no node runs yet, so run it with CRDTCACHE_PRIVATE=1 then, "
+    "or give its Node no peers"
+)
 
 _log = logging.getLogger("crdtcache")
 
@@ -85,7 +92,8 @@ class Outsider:
     def fail_if_lost(self, first_unsent: int) -> None:
         """Let the process fail if a change is among the writes from the stamp `first_unsent` on; 0 stands for none."""
         if self._has_lost_changes(first_unsent):
-            _log.error("no replica and no disk has got the last changes of this process, so it exits with an error")
+            has_met_peers = bool(self._state.cluster.peers(fresh=False))
+            _log.error("%s", _LOST if has_met_peers else f"{_LOST}. {_FIRST_DEPLOY}")
             fail_at_exit()
 
     def _has_lost_changes(self, first_unsent: int) -> bool:
