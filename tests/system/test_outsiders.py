@@ -9,6 +9,7 @@ import pytest
 from crdtcache import JoinRefused, Node, StateError
 from crdtcache.testing import LocalCluster
 from tests.ports import free_port
+from tests.waiting import eventually
 
 REMOVALS = {
     "delete": lambda cache: cache.delete("a"),
@@ -150,19 +151,63 @@ def test_the_only_host_of_a_cluster_needs_no_disk():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("sharing", [False, "process"])
-@pytest.mark.parametrize(("after", "status"), [("cache.delete('b')", 120), ("cache.get_or_set('b', int)", 0)])
-def test_a_change_after_all_peers_have_left_reaches_nobody(sharing, after, status):
+@pytest.mark.parametrize("role", ["listen=None", "listen='127.0.0.1:0', one_copy_per_host='process'", "follow=True"])
+def test_nobody_keeps_an_old_value_after_all_peers_have_left(role):
     done = job(f"""
 from tests.waiting import eventually
 peer = Node(listen='127.0.0.1:0', control=False, name='peer').start()
-options = dict(listen='127.0.0.1:0', one_copy_per_host={sharing!r}, close_timeout=60)
-cache = Node([peer.status()['address']], **options).start()
+cache = Node([peer.status()['address']], {role}, close_timeout=60).start()
 assert cache.wait_ready(60)
 cache['a'] = 1
 eventually(lambda: 'a' in peer)
 peer.close()
-eventually(lambda: not any(each.connected for each in cache.peers if each.name == 'peer'))
-{after}
+eventually(lambda: {"follow" in role} or not any(each.connected for each in cache.peers if each.name == 'peer'))
+cache.delete('b')
 """)
-    assert done.returncode == status, done.stderr
+    assert done.returncode == 0, done.stderr
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("role", ["listen=None", "follow=True"])
+def test_a_peer_that_was_killed_has_not_left(role):
+    address = f"127.0.0.1:{free_port()}"
+    done = job(f"""
+import subprocess, sys
+from tests.waiting import eventually
+code = "import crdtcache; crdtcache.Node(listen='{address}', control=False).start(); print(flush=True); input()"
+peer = subprocess.Popen([sys.executable, '-c', code], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+peer.stdout.readline()
+cache = Node(['{address}'], {role}, close_timeout=0.5).start()
+assert cache.wait_ready(60)
+peer.kill(), peer.wait()
+eventually(lambda: {"follow" in role} or not any(each.connected for each in cache.peers))
+cache.delete('a')
+""")
+    assert (done.returncode, "first deploy" in done.stderr) == (120, False), done.stderr
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("imported", "status"), [("pytest", 120), ("crdtcache.contrib.pytest", 0)])
+def test_an_import_of_pytest_makes_no_test_run(imported, status):
+    done = job(f"import {imported}\nNode(['127.0.0.1:{free_port()}'], follow=True).start().delete('a')")
+    assert (done.returncode, "first deploy" in done.stderr) == (status, bool(status)), done.stderr
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("role", ["listen=None", "follow=True"])
+@pytest.mark.parametrize("last", ["delete('last')", "invalidate_tags('prices')"])
+def test_a_removal_outlives_a_kill_right_after_it(role, last):
+    with Node(listen="127.0.0.1:0", control=False) as service:
+        service.set_many(dict.fromkeys(range(100), 1))
+        service.set("last", 1, tags=["prices"])
+        done = job(f"""
+from crdtcache.timeouts import TIMEOUTS
+TIMEOUTS.first_link_s = TIMEOUTS.shared_frame_s = 60
+cache = Node(['{service.status()["address"]}'], {role}).start()
+for key in range(100):
+    cache.delete(key)
+cache.{last}
+os.kill(os.getpid(), 9)
+""")
+        assert done.returncode == -9, done.stderr
+        eventually(lambda: not any(key in service for key in [*range(100), "last"]))
