@@ -173,3 +173,55 @@ def test_values_take_tags():
     with pytest.raises(ConfigError):
         cache.set("k", 1, nx=True, tags=["t"])
     """)
+
+
+def test_each_language_and_time_zone_has_a_result_and_each_removal_ends_all():
+    with_tenants("""
+    from django.utils import timezone, translation
+
+    def text(n):
+        runs.append(n)
+        return f"{translation.get_language()} {timezone.get_current_timezone_name()}"
+
+    visitors = [("de", "UTC"), (settings.LANGUAGE_CODE, settings.TIME_ZONE), ("de", "Asia/Tokyo")]
+
+    def runs_for_all(read):
+        runs.clear()
+        for language, zone in visitors * 2:
+            with translation.override(language), timezone.override(zone):
+                assert read(1) == f"{language} {zone}"
+        return len(runs)
+
+    one, unnamed = cached(key="text:{n}")(text), cached(text)
+    many = cached_many(key="texts:{}")(lambda ids: {n: text(n) for n in ids})
+    for read, end in (
+        (one, lambda: one.invalidate(1)),
+        (one, lambda: cache.delete("text:1")),
+        (one, lambda: cache.delete_many(["other", "text:1"])),
+        (one, lambda: asyncio.run(cache.adelete("text:1"))),
+        (one, lambda: invalidates("text:{n}")(lambda n: None)(1)),
+        (unnamed, lambda: unnamed.invalidate("1")),
+        (lambda n: many([n])[n], lambda: many.invalidate([1])),
+    ):
+        for language in ("fr", settings.LANGUAGE_CODE):
+            runs_for_all(read)
+            with translation.override(language):
+                end()
+            assert runs_for_all(read) == 3
+
+    with translation.override("de"), timezone.override("UTC"):
+        writes("text:{n}")(text)(1)
+    assert runs_for_all(one) == 2
+    """)
+
+
+def test_an_alias_takes_the_tenant_of_the_node():
+    with_tenants("""
+    from django.test import override_settings
+    with override_settings(CACHES={"default": {**ours, "OPTIONS": {"tenant": tenant.get, "cluster": "two"}}}):
+        for end in lambda: early.invalidate(1), lambda: invalidate_tags("t:1"):
+            ends_for_acme_alone(lambda: early(1), end)
+            with tenant.set(None):
+                end()
+            assert of_both(lambda: early.peek(1)) == [MISSING, MISSING]
+    """)
