@@ -58,7 +58,7 @@ def test_the_signature_of_node_names_each_setting_in_its_order():
 
 
 def test_every_argument_that_can_be_text_can_be_a_variable():
-    assert ARGUMENTS.keys() - configuring.READABLE.keys() == {"clock", "codec", "loader", "tuning"}
+    assert ARGUMENTS.keys() - configuring.READABLE.keys() == {"clock", "codec", "loader", "tenant", "tuning"}
 
 
 @pytest.mark.parametrize(

@@ -51,7 +51,9 @@ def outcome(call, args, kwargs):
 
 @pytest.mark.parametrize("function", FUNCTIONS)
 @pytest.mark.parametrize("options", OPTIONS, ids=repr)
-def test_a_call_finds_what_lies_under_its_key(options, function):
+def test_a_call_finds_what_lies_under_its_key(options, function, monkeypatch):
+    # Python makes the keys of a function with `ignore=`, which here only lets each template suit each function.
+    monkeypatch.setattr("crdtcache.loading.functions.cached.for_callers", lambda _function, key_of, _tenants: key_of)
     rng, node = Random(1), Node()
     ignored = {"ignore": list(inspect.signature(function).parameters)} if "key" in options else {}
     cached = node.cached(**options, **ignored)(function)
@@ -60,7 +62,7 @@ def test_a_call_finds_what_lies_under_its_key(options, function):
         kwargs = {name: rng.choice(ARGUMENTS) for name in "abcd"[len(args) - (number % 9 == 0) :] if rng.random() < 0.3}
         key = outcome(cached.key, args, kwargs)
         if key is not TypeError:
-            node[key] = number
+            cached.put(number, *args, **kwargs)
         assert outcome(cached, args, kwargs) == (TypeError if key is TypeError else number), (args, kwargs)
 
 
@@ -72,7 +74,8 @@ def test_a_batch_finds_what_lies_under_its_keys(key, version):
     plain = [each for each in ARGUMENTS if isinstance(each, str | UUID) or type(each) is int]
     for other in plain:
         expected = {each: repr(many.key(each, other)) for each in plain}
-        node.update({many.key(each, other): value for each, value in expected.items()})
+        for each, value in expected.items():
+            many.put(value, each, other)
         assert many(plain, other) == expected
 
 
@@ -130,12 +133,11 @@ def test_the_hits_of_usual_recipes_run_in_c(options):
     assert (load.cache_info()[:2], aload.cache_info()[:2]) == ((10, 1), (5, 1))
 
 
-@pytest.mark.parametrize("options", [{"key": "cart:{self.id}:{user.id}"}, {"ignore": ["self", "user"]}], ids=repr)
-def test_the_hit_of_a_method_only_binds_in_python(options):
+def test_the_hit_of_a_method_only_binds_in_python():
     class Shop:
         id = 1
 
-        @Node().cached(**options)
+        @Node().cached(key="cart:{self.id}:{user.id}")
         def cart(self, user):
             return [self.id, user.id]
 

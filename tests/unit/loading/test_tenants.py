@@ -1,0 +1,207 @@
+"""`tenant=` and the schema maps of sessions keep the results of tenants apart."""
+
+import asyncio
+from contextvars import ContextVar
+from uuid import UUID
+
+import pytest
+
+from crdtcache import MISSING, ConfigError, Node
+from tests.extras import needed
+
+tenant = ContextVar("tenant", default=None)
+TENANTS = ["acme", "acme\x1f@2", 7, None]
+KEYS = [None, "row:{n}", lambda n: f"row:{n}", lambda n: ("row", n)]
+
+
+@pytest.fixture
+def cache():
+    return Node(tenant=tenant.get)
+
+
+@pytest.fixture
+def runs():
+    return []
+
+
+@pytest.fixture
+def row(runs):
+    def row(n):
+        runs.append(tenant.get())
+        return f"{n} of {tenant.get()}"
+
+    return row
+
+
+def check_ends(read, end, runs):
+    def loaded():
+        runs.clear()
+        for name in TENANTS * 2:
+            with tenant.set(name):
+                assert read() == f"1 of {name}"
+        return runs
+
+    loaded()
+    with tenant.set("acme"):
+        end()
+    assert loaded() == ["acme"]
+    end()
+    assert loaded() == TENANTS
+
+
+@pytest.mark.parametrize("version", [0, 2])
+@pytest.mark.parametrize("key", KEYS)
+def test_an_invalidation_ends_its_own_tenant_or_else_all(cache, row, runs, key, version):
+    load = cache.cached(key=key, version=version, tags=["t:{n}"])(row)
+    for end in (
+        load.invalidate,
+        cache.cached(key=key, version=version + 1)(row).invalidate,
+        cache.invalidates(load)(lambda n: None),
+        cache.invalidates(load.key)(lambda n: None),
+        cache.invalidates(tags=["t:{n}"])(lambda n: None),
+        lambda n: load.invalidate(n, keep_stale=True),
+        lambda n: cache.invalidate_tags(f"t:{n}"),
+        lambda n: asyncio.run(cache.ainvalidate_tags(f"t:{n}")),
+    ):
+        check_ends(lambda: load(1), lambda end=end: end(1), runs)
+
+
+def test_batches_groups_added_tags_and_outer_results(cache, row, runs):
+    many = cache.cached_many(key="many:{}", tags=["m:{}"])(lambda ids: {n: row(n) for n in ids})
+    paged = cache.cached(lambda n, page=1: cache.add_tags("added") or row(n))
+    outer = cache.cached(key="outer")(lambda: many([1])[1])
+    check_ends(lambda: many([1])[1], lambda: many.invalidate([1, 2]), runs)
+    check_ends(outer, lambda: cache.invalidate_tags("m:1"), runs)
+    check_ends(lambda: paged(1, 2), lambda: cache.invalidate_tags("added"), runs)
+    check_ends(lambda: paged(1, 2), lambda: cache.invalidates(paged)(lambda n: None)(1), runs)
+
+
+def test_a_value_keeps_its_key_and_has_the_tags_of_its_tenant(cache):
+    users = cache.namespace("user")
+    for store in (
+        lambda: cache.set("user:a", 1, tags=iter(["t"])),
+        lambda: asyncio.run(cache.aset("user:a", 1, tags=["t"])),
+        lambda: cache.get_or_set("user:a", 1, tags=["t"]),
+        lambda: users.set("a", 1, tags=["t"]),
+        lambda: users.get_or_set("a", 1, tags=["t"]),
+    ):
+        for ender in ("acme", None):
+            with tenant.set("acme"):
+                store()
+            with tenant.set("globex"):
+                cache.invalidate_tags("t")
+                assert cache.get("user:a") == 1
+            with tenant.set(ender):
+                cache.invalidate_tags("t")
+            assert "user:a" not in cache
+
+
+@pytest.mark.parametrize("has_reader", [True, False])
+def test_a_saved_value_belongs_to_its_tenant(cache, row, has_reader):
+    load = cache.cached(key="row:{n}")(row) if has_reader else None
+    with tenant.set("acme"):
+        cache.writes("row:{n}")(lambda n: "saved")(1)
+        load = load or cache.cached(key="row:{n}")(row)
+        load.put("put", 2)
+        assert [load(1), load(2)] == ["saved", "put"]
+    assert [load.peek(1), load.peek(2)] == [MISSING, MISSING]
+    load.invalidate(1), load.invalidate(2)
+    with tenant.set("acme"):
+        assert [load(1), load(2)] == ["1 of acme", "2 of acme"]
+
+
+@pytest.mark.parametrize("decorator", ["writes", "invalidates"])
+@pytest.mark.parametrize(
+    ("target", "key"), [("row:{n}", "row:1"), ("row:{n}", ("row", 1)), (KEYS[2], "row:1"), (KEYS[3], ("row", 1))]
+)
+def test_a_writer_of_a_tenant_ends_the_plain_value_that_it_names(cache, decorator, target, key):
+    cache[key] = "old"
+    with tenant.set("acme"):
+        getattr(cache, decorator)(target)(lambda n: "new")(1)
+    assert key not in cache
+
+
+@pytest.mark.parametrize("key", KEYS[1:3])
+def test_no_argument_spells_the_key_of_a_tenant(cache, row, key):
+    load = cache.cached(key=key)(row)
+    with tenant.set("acme"):
+        load(1)
+        text = load.key(1).removeprefix("row:")
+    assert load(text) == f"{text} of None"
+
+
+def test_a_tenant_is_an_id(cache, row):
+    load = cache.cached(row)
+    keys = []
+    for name in (UUID(int=5), str(UUID(int=5)), 0, None):
+        with tenant.set(name):
+            keys.append(load.key(1))
+    assert keys[0] == keys[1] != keys[2] != keys[3]
+    with tenant.set(object()), pytest.raises(TypeError, match="tenant= has returned"):
+        load(1)
+    with pytest.raises(ConfigError, match="a function that names"):
+        Node(tenant="acme")
+
+
+def test_a_page_belongs_to_its_tenant(cache, row, runs):
+    flask = needed("flask")
+    from crdtcache.contrib.responses import cached_view
+
+    app = flask.Flask(__name__)
+    app.get("/")(cached_view(cache, ttl="1h", tags=["t"])(lambda: row(1)))
+    check_ends(lambda: app.test_client().get("/").text, lambda: cache.invalidate_tags("t"), runs)
+
+
+class Repository:
+    def __init__(self, session):
+        self.session = session
+
+
+@pytest.mark.parametrize("holder", ["engine", "connection", "session", "binds", "opened", "scoped", "attribute"])
+@pytest.mark.parametrize("key", [None, "row:{n}", lambda database, n: n])
+def test_each_schema_map_has_its_results_and_an_invalidation_ends_all(holder, key):
+    sqlalchemy = needed("sqlalchemy")
+    from sqlalchemy.orm import Session, scoped_session, sessionmaker
+
+    engine, numbers = sqlalchemy.create_engine("sqlite://"), iter(range(99))
+
+    def opened(options):
+        session = Session(engine)
+        session.connection(execution_options=options)
+        return session
+
+    make = {
+        "engine": lambda options: engine.execution_options(**options),
+        "connection": lambda options: engine.connect().execution_options(**options),
+        "session": lambda options: Session(engine, execution_options=options),
+        "binds": lambda options: Session(binds={Repository: engine.execution_options(**options)}),
+        "opened": opened,
+        "scoped": lambda options: scoped_session(sessionmaker(engine.execution_options(**options))),
+        "attribute": lambda options: Repository(opened(options)),
+    }[holder]
+    databases = [make({"schema_translate_map": {None: name}}) for name in ("north", "south", "north")]
+    cache = Node()
+    load = cache.cached(key=key, ignore=["database"])(lambda database, n: next(numbers))
+    results = [load(each, 1) for each in [*databases, None]]
+    for each in databases:  # a transaction that began before an invalidation stores nothing
+        getattr(getattr(each, "session", each), "close", bool)()
+    assert results == [0, 1, 0, 2]
+    north, south = (engine.execution_options(schema_translate_map={None: name}) for name in ("north", "south"))
+    assert [load(north, 1), load(south, 1)] == [0, 1]
+    load.invalidate(n=1)
+    assert [load(north, 1), load(south, 1)] == [3, 4]
+    if isinstance(key, str):
+        cache.writes(key)(lambda database, n: "saved")(north, 2)
+        assert [load(each, 2) for each in (north, south, None)] == ["saved", 5, 6]
+    engine.dispose()
+
+
+def test_the_first_closures_of_two_processes_share_nothing():
+    needed("sqlalchemy")
+    from sqlalchemy.orm import Session
+
+    def owner(session):
+        return Node().cached(key="owner")(lambda: session.info["tenant"])
+
+    north, south = owner(Session(info={"tenant": "north"})), owner(Session(info={"tenant": "south"}))
+    assert north.key() == north.key() != south.key()

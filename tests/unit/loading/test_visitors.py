@@ -1,0 +1,91 @@
+"""A result that has read the visitor of Flask serves nobody else."""
+
+import io
+import threading
+
+import pytest
+
+from crdtcache import Node
+from tests.extras import needed
+from tests.waiting import eventually
+
+flask = needed("flask")
+
+READS = {
+    "session": lambda: flask.session["name"],
+    "request.args": lambda: flask.request.args["name"],
+    "request.environ": lambda: flask.request.environ["QUERY_STRING"].removeprefix("name="),
+    "g.user": lambda: flask.g.user,
+    "g.account": lambda: flask.g.get("account"),
+    "request.values": lambda: flask.render_template_string("{{ request.values.name }}"),
+}
+
+
+@pytest.fixture
+def node():
+    return Node()
+
+
+def visit(name, view):
+    app = flask.Flask(__name__)
+    app.secret_key = "tests only"
+    app.add_url_rule("/", "home", lambda: "")
+    with app.test_request_context(query_string={"name": name}):
+        flask.session["name"] = flask.g.user = flask.g.account = flask.request.values["name"]
+        flask.g.db = io.StringIO()
+        return view()
+
+
+@pytest.mark.parametrize("read", READS)
+def test_a_run_that_reads_its_visitor_is_not_stored(node, read, caplog):
+    inner = node.cached(key="inner")(READS[read])
+    outer = node.cached(key="outer")(lambda: inner() or None)
+    many = node.cached_many(key="many:{}")(lambda ids: {1: READS[read]()})
+    for name in ("Ada", "Bob"):
+        assert visit(name, lambda: [outer(), inner(), many([1])[1], inner.refresh()]) == [name] * 4
+    assert f"it reads Flask's {read}" in caplog.text
+    assert "pass the value as an argument" in caplog.text
+
+
+def test_a_run_that_reads_only_the_app_is_stored(node):
+    runs = []
+    inner = node.cached(key="inner")(lambda: "db" in flask.g and flask.g.db.read())
+
+    @node.cached
+    def footer():
+        runs.append(inner())
+        return flask.render_template_string("{{ url_for('home') }} {{ config.DEBUG }}")
+
+    assert [visit(name, footer) for name in ("Ada", "Bob")] == ["/ False"] * 2
+    assert len(runs) == 1
+
+
+def test_what_names_the_tenant_is_no_read_of_the_visitor():
+    cache, runs = Node(tenant=lambda: flask.request.args["name"]), []
+    inner = cache.cached(key="inner")(lambda: flask.g.account)
+    outer = cache.cached(key="outer")(lambda: runs.append(1) or inner())
+    assert [visit(name, outer) for name in ("Ada", "Bob") * 2] == ["Ada", "Bob"] * 2
+    assert len(runs) == 2
+
+
+@pytest.mark.parametrize("fails", [False, True])
+def test_a_caller_that_has_waited_gets_neither_the_result_nor_the_error(fails):
+    cache, got = Node(), []
+    bob = threading.Thread(target=lambda: got.append(visit("Bob", orders)))
+
+    @cache.cached(key="orders")
+    def orders():
+        if flask.session["name"] == "Ada":
+            bob.start()
+            eventually(lambda: orders.cache_info().misses == 2)
+            if fails:
+                raise PermissionError
+        return flask.session["name"]
+
+    if fails:
+        with pytest.raises(PermissionError):
+            visit("Ada", orders)
+    else:
+        assert visit("Ada", orders) == "Ada"
+    bob.join()
+    assert got == ["Bob"]
