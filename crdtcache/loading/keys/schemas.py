@@ -6,6 +6,7 @@ The map may be an option of the session, of its engine, or of a connection that 
 import functools
 import sys
 from collections.abc import Sequence
+from itertools import compress
 from typing import Any, Final
 from uuid import uuid4
 from weakref import WeakKeyDictionary
@@ -51,14 +52,12 @@ def schema_maps(values: Sequence[object]) -> list[list[str]]:
     """The maps of the sessions among `values` and their attributes, such as `self.session`. Usually there are none."""
     if "sqlalchemy" not in sys.modules:
         return []
-    holders = [each for value in values for each in _with_attributes(value) if kind_of(each)]
+    objects = list(values)
+    for value in values:
+        if type(value).__dictoffset__ and not kind_of(value):
+            objects += object.__getattribute__(value, "__dict__").values()  # `vars` would evaluate a lazy object
+    holders = compress(objects, map(_kind_of_class, map(type, objects)))
     return [maps for each in holders if (maps := _maps_of(each))]
-
-
-def _with_attributes(value: object) -> list[object]:
-    if kind_of(value) or not type(value).__dictoffset__:
-        return [value]
-    return list(object.__getattribute__(value, "__dict__").values())  # `vars` would evaluate a lazy object
 
 
 def _maps_of(holder: Any) -> list[str]:
