@@ -1,35 +1,26 @@
-"""Tells whether a statement asks for a lock."""
+"""Tells of the locks that `loading.transactions.sql` leaves out."""
 
-import functools
 import re
-import weakref
 from typing import Any, Final
 
 from sqlalchemy.sql import visitors
 
-_NO_CODE: Final = re.compile(r"""'[^']*'|"[^"]*"|`[^`]*`|--[^\n]*|/\*.*?\*/""", re.DOTALL)
-_LOCKING: Final = re.compile(
-    r"\bFOR\s+(?:NO\s+KEY\s+|KEY\s+)?(?:UPDATE|SHARE)\b|\bLOCK\s+IN\s+SHARE\b|(?:^|;)\s*LOCK\b|\b(?:UPD|X|HOLD)LOCK\b"
-    r"|\b(?:GET_LOCK|PG_\w*ADVISORY_(?:XACT_)?LOCK\w*)\s*\(|\bSP_GETAPPLOCK\b|\bBEGIN\s+(?:IMMEDIATE|EXCLUSIVE)\b",
-    re.IGNORECASE,
-)
-_asks_for_lock: Final[weakref.WeakKeyDictionary[object, bool]] = weakref.WeakKeyDictionary()
+_LOCKS_DATABASE: Final = re.compile(r"\s*BEGIN\s+(?:IMMEDIATE|EXCLUSIVE)\b", re.IGNORECASE)
+_ASKS_FOR_LOCK: Final = "_crdtcache_locks"  # an attribute of a compiled statement
 
 
-def is_lock(sql: str, context: Any) -> bool:
-    """Whether the statement locks that SQLAlchemy runs in the execution `context`."""
-    # These dialects leave `with_for_update` out of the SQL.
-    omits_lock = context.dialect.name in ("sqlite", "mssql")
-    return _names_lock(sql) or (omits_lock and context.compiled is not None and _has_lock(context.compiled))
-
-
-@functools.lru_cache(maxsize=256)
-def _names_lock(sql: str) -> bool:
-    return _LOCKING.search(_NO_CODE.sub(" ", sql)) is not None
-
-
-def _has_lock(compiled: Any) -> bool:
-    if compiled not in _asks_for_lock:
+def omits_lock(context: Any) -> bool:
+    """Whether the statement of the execution `context` has `with_for_update`, which its dialect leaves out."""
+    compiled = context.compiled
+    if compiled is None or context.dialect.name not in ("sqlite", "mssql"):
+        return False
+    if (locks := getattr(compiled, _ASKS_FOR_LOCK, None)) is None:
         parts = visitors.iterate(compiled.statement)
-        _asks_for_lock[compiled] = any(getattr(part, "_for_update_arg", None) is not None for part in parts)
-    return _asks_for_lock[compiled]
+        locks = any(getattr(part, "_for_update_arg", None) is not None for part in parts)
+        setattr(compiled, _ASKS_FOR_LOCK, locks)
+    return locks
+
+
+def locks_database(sql: str) -> bool:
+    """Whether `sql` takes the one write lock of SQLite."""
+    return _LOCKS_DATABASE.match(sql) is not None

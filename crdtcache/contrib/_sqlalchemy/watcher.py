@@ -1,29 +1,30 @@
 """Sees what the transactions of each session do. It is the one source of that for `attach` and for invalidation.
 
-Statements are taken from the connection, which sees them all, however they were written.
+A session's transaction begins before it has a connection, and covers the changes that it has not flushed. If the
+session opens a connection, both end together, so they are one `Transaction`. If it only borrows one, as by `bind=`, its
+changes of the cache wait until the transaction of that connection ends (`loading.transactions.sqlalchemy_hooks`).
 
-Decision: the listeners for statements are those of the dialect. A single one on the engine would make each connection
-set up all its events, which takes half as long as a quick query. A transaction that began before the listeners may have
-done anything.
+A transaction that began before the listeners may have done anything.
 """
 
 import weakref
 from typing import Any, ClassVar, Final
 
 from sqlalchemy import event
-from sqlalchemy.engine import Connection, Engine
+from sqlalchemy.engine import Connection
 from sqlalchemy.orm import Session
 
 from crdtcache.contrib._sqlalchemy.filters import has_filter, mark_objects_of
 from crdtcache.contrib._sqlalchemy.read_only import lock_refusal
-from crdtcache.contrib._sqlalchemy.statements import is_lock
+from crdtcache.contrib._sqlalchemy.statements import locks_database, omits_lock
 from crdtcache.loading.runs import inside
 from crdtcache.loading.transactions.sql import traits_of
-from crdtcache.loading.transactions.tracking import Transaction
+from crdtcache.loading.transactions.sqlalchemy_hooks import WATCHERS, take_over, transaction_of
+from crdtcache.loading.transactions.tracking import Transaction, note_lock
 from crdtcache.values.libraries import cached_names
 from crdtcache.values.libraries.sqlalchemy_rows import has_rows
 
-_NAME: Final = "_crdtcache_watcher"  # a session has one, and a connection a tuple of them
+_NAME: Final = "_crdtcache_watcher"
 
 
 class FollowedTransaction(Transaction):
@@ -72,10 +73,10 @@ class Watcher:
 
     def watch(self, connection: Any) -> None:
         """See the statements of `connection` from now on."""
-        others = watchers_of(connection)
+        others = getattr(connection, WATCHERS, ())
         if others:
             others = tuple(each for each in others if each is not self and each.session() is not None)
-        setattr(connection, _NAME, (*others, self))
+        setattr(connection, WATCHERS, (*others, self))
 
     def cached_states(self) -> list[Any]:
         """The states of the session's objects that have cached values."""
@@ -88,13 +89,17 @@ class Watcher:
 
     def before_statement(self, sql: str, context: Any) -> None:
         """Note a statement that is about to run. Raises `ConfigError` for a lock beside a cached row."""
-        if is_lock(sql, context):
+        traits = traits_of(sql)
+        locks = traits.locks or omits_lock(context)
+        if locks or (traits.first_word == "BEGIN" and locks_database(sql)):
             if self.cached_class:
                 raise lock_refusal(self.cached_class)
             self.has_locked = True
-        if self.has_locked or traits_of(sql).calls_function:
+        if self.has_locked or traits.may_write:
             self.only_reads = False
-        if self.transaction is not None:
+        if locks:
+            note_lock()
+        if self.transaction is not None and self.transaction.outer:  # or else the connection notes it there
             self.transaction.note(sql)
         if (Watcher.sees_objects or inside.get()) and has_filter(context) and (session := self.session()) is not None:
             mark_objects_of(session)
@@ -108,16 +113,12 @@ class Watcher:
         transaction, self.transaction = self.transaction, None
         if transaction is not None:
             self.has_committed = transaction.committed
+            transaction.intact &= all(each.intact for each in transaction.outer)
             transaction.end(committed=transaction.committed)
 
 
 def watch_sessions() -> None:
     """Add the watcher's listeners."""
-    event.listen(Engine, "do_execute", _before_statement)
-    event.listen(Engine, "do_executemany", _before_statement)
-    event.listen(
-        Engine, "do_execute_no_params", lambda cursor, sql, context: _before_statement(cursor, sql, (), context)
-    )
     event.listen(Session, "after_transaction_end", _ended)
     event.listen(Session, "after_begin", _connected)
     event.listen(Session, "after_transaction_create", _created)
@@ -148,11 +149,6 @@ def note_cached_row(session: Any, state: Any) -> None:
         raise lock_refusal(watcher.cached_class)
 
 
-def watchers_of(connection: Any) -> tuple[Watcher, ...]:
-    """The watchers of the sessions that use `connection`."""
-    return getattr(connection, _NAME, ())
-
-
 def _created(session: Any, created: Any) -> None:
     watcher = watcher_of(session)
     if created.parent is None:
@@ -164,16 +160,24 @@ def _created(session: Any, created: Any) -> None:
         watcher.transaction.enter()
 
 
-def _connected(session: Any, _transaction: object, connection: Any) -> None:
-    watcher_of(session, unused=connection).watch(connection)
-
-
-def _before_statement(_cursor: object, sql: str, _values: object, context: Any) -> None:
-    connection = getattr(context, "root_connection", None)
-    for watcher in getattr(connection, _NAME, ()):
-        watcher.before_statement(sql, context)
+def _connected(session: Any, began: Any, connection: Any) -> None:
+    watcher = watcher_of(session, unused=connection)
+    watcher.watch(connection)
+    transaction = watcher.transaction
+    of_connection = transaction_of(connection)
+    if began.parent is not None or transaction is None or of_connection is None:
+        return
+    used = {each: is_own for each, _, _, is_own in began._connections.values()}  # noqa: SLF001
+    transaction.autocommits = of_connection.autocommits and (transaction.autocommits or len(used) == 1)
+    if used[connection]:
+        take_over(connection, transaction)
+    else:
+        transaction.outer += (of_connection,)
 
 
 def _ended(session: Any, ended: Any) -> None:
+    watcher = watcher_of(session)
     if ended.parent is None:
-        watcher_of(session).end()
+        watcher.end()
+    elif watcher.transaction is not None and watcher.transaction.autocommits:  # a flush, which no commit need follow
+        watcher.transaction.settle(committed=session.is_active)

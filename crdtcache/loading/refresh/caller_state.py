@@ -14,7 +14,7 @@ from types import ModuleType, SimpleNamespace
 from typing import Any, Final
 
 from crdtcache.loading.runs import inside
-from crdtcache.loading.transactions.tracking import entered
+from crdtcache.loading.transactions.tracking import entered, is_detached
 from crdtcache.process.import_hooks import imported
 
 _OF_THE_REQUEST: Final = {"thread_sensitive_context", "deadlock_context"}
@@ -28,6 +28,7 @@ def variables() -> contextvars.Context:
     for variable, value in contextvars.copy_context().items():
         if variable not in dropped and variable.name not in _OF_THE_REQUEST and not _is_of_flask(variable, value):
             context.run(variable.set, value)
+    context.run(is_detached.set, True)
     return context
 
 

@@ -1,5 +1,5 @@
 """Keeps the cache in step with database transactions, by changing it when the database commits.
 
-`tracking` knows the caller's transactions, from `django_hooks`, `contrib.sqlalchemy` or a `deferred` block.
-`after_commit` stores what was held back.
+`tracking` knows the caller's transactions, from `django_hooks`, `sqlalchemy_hooks` or a `deferred` block.
+`sql` tells what a statement does, and `key_calls` repeats deletes and clears. `after_commit` stores what was held back.
 """

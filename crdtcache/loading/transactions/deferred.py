@@ -5,9 +5,9 @@ block inside another one of the same task is part of that. In another task it ma
 is a second one, and changes wait for the ends of both.
 
 A generator that is stepped from outside has no context of its own. FastAPI runs the two halves of a plain `def`
-dependency, and the endpoint between them, in three copies of one context. There the block is found by the task of the
-request (`transactions.owner`). Anywhere else, the code between the halves cannot find it. So a block that ends in
-another context than it began in removes all that the process has stored meanwhile, and raises.
+dependency, and the endpoint between them, in three copies of one context. There the block is found by its request.
+Outside a request, the code between the halves cannot find it. So a block that ends in another context than it began in
+removes all that the process has stored meanwhile, and raises.
 """
 
 import functools
@@ -18,7 +18,9 @@ from types import TracebackType
 from typing import Any, Final, cast
 
 from crdtcache.errors import ConfigError, StateError
-from crdtcache.loading.transactions.tracking import Transaction, current, owner, unseen, worker_of
+from crdtcache.loading.transactions.tracking import Transaction, current, unseen
+from crdtcache.process import request_scope
+from crdtcache.process.event_loops import current_caller
 
 #: Detects a change of context: resetting this variable fails in any context but the one that set it.
 _probe: Final[ContextVar[None]] = ContextVar("crdtcache_block")
@@ -35,8 +37,8 @@ class _BlockTransaction(Transaction):
 
     def __init__(self) -> None:
         super().__init__(wrote=True)
-        self.owner = owner()
-        self.is_findable = worker_of() is not None
+        self.owner = current_caller()
+        self.is_findable = request_scope.current() is not None
         self.token = _probe.set(None)
 
     def is_broken(self, error: BaseException) -> bool:
@@ -81,7 +83,7 @@ class Deferred:
 
     def __enter__(self) -> None:
         around = [each for each in current() if isinstance(each, _BlockTransaction)]
-        block = None if any(each.owner is owner() for each in around) else _BlockTransaction()
+        block = None if any(each.owner is current_caller() for each in around) else _BlockTransaction()
         if block is not None:
             block.enter()
             unseen.watch(block)

@@ -15,7 +15,9 @@ from collections.abc import Callable
 from typing import Any, Final, SupportsIndex
 
 from crdtcache._private_parts import PrivatePart
-from crdtcache.loading.transactions.tracking import Transaction, finders
+from crdtcache.loading.runs import inside
+from crdtcache.loading.transactions.sql import traits_of
+from crdtcache.loading.transactions.tracking import Transaction, finders, note_lock
 
 _NAME: Final = "_crdtcache_follower"
 _OF_A_TEST: Final = PrivatePart("Django", "_from_testcase", "a TestCase counts as a transaction, and caches less")
@@ -104,6 +106,8 @@ class _TransactionTracker:
             self.end(committed=str(sql).startswith("RELEASE"))
         transaction = self.transaction()
         if transaction is None:
+            if inside.get() and traits_of(str(sql)).locks:
+                note_lock()
             return execute(sql, *more)
         transaction.note(sql)
         try:
@@ -136,6 +140,11 @@ def _follower(connection: Any) -> _TransactionTracker:
     return follower
 
 
+def transaction_of(connection: Any) -> Transaction | None:
+    """The open transaction of `connection`."""
+    return _follower(connection).transaction()
+
+
 def _connected(connection: Any, **_: object) -> None:
     # A reconnect means that any open transaction was lost with the former connection.
     _follower(connection).end(committed=False)
@@ -144,6 +153,24 @@ def _connected(connection: Any, **_: object) -> None:
 @functools.cache
 def _listen() -> None:
     importlib.import_module("django.db.backends.signals").connection_created.connect(_connected)
+    cursor = importlib.import_module("django.db.backends.utils").CursorWrapper
+    cursor.callproc = _as_statement(cursor.callproc)
+
+
+def _as_statement(callproc: Callable[..., object]) -> Callable[..., object]:
+    """Wrap `cursor.callproc`, which passes no execute wrapper. Those of this package see it as a CALL."""
+
+    @functools.wraps(callproc)
+    def calling(cursor: Any, procname: str, *args: Any, **kwargs: Any) -> object:
+        def execute(*_: object) -> object:
+            return callproc(cursor, procname, *args, **kwargs)
+
+        for wrapper in reversed(cursor.db.execute_wrappers):
+            if getattr(wrapper, "__module__", "").startswith("crdtcache."):
+                execute = functools.partial(wrapper, execute)
+        return execute(f"CALL {procname}()", None, False, {"connection": cursor.db, "cursor": cursor})
+
+    return calling
 
 
 def follow_django(_arguments: object = ()) -> None:
@@ -157,7 +184,7 @@ def follow_django(_arguments: object = ()) -> None:
     _listen()
     if "settings" in vars(connections):  # otherwise there is no connection, and Django may not be configured yet
         for connection in connections.all(initialized_only=True):
-            if hasattr(connection, "in_atomic_block") and (transaction := _follower(connection).transaction()):
+            if hasattr(connection, "in_atomic_block") and (transaction := transaction_of(connection)):
                 transaction.enter()
 
 

@@ -15,7 +15,7 @@ delete locks and codes, and a session that only reads would stop caching for the
 
 from collections.abc import Callable, Hashable, Iterable
 from functools import partial
-from typing import Any, Final, cast
+from typing import Any, cast
 
 from crdtcache.core.entry import (
     EXPIRES,
@@ -31,11 +31,9 @@ from crdtcache.core.entry import (
     version_of,
 )
 from crdtcache.loading.loader_api import LoaderApi
-from crdtcache.loading.transactions.tracking import Transaction, current, entered, still_open
+from crdtcache.loading.transactions import sqlalchemy_hooks  # noqa: F401 - its import adds the hooks
+from crdtcache.loading.transactions.tracking import MOST_BEFORE_A_WRITE, Transaction, current, entered, still_open
 from crdtcache.values.tag_envelope import unwrap
-
-#: A transaction that has not written remembers only this many deletes, because the session of a job may never end.
-_MOST_BEFORE_A_WRITE: Final = 10_000
 
 
 class _KeyCalls:
@@ -56,7 +54,8 @@ class _KeyCalls:
     def steps(self, transaction: Transaction) -> list[Callable[[], object]]:
         """The changes that are due at the end of `transaction`, in their order."""
         # A key that is among the `changes` is invalidated or saved anyway.
-        self.deleted = {own: key for own, key in self.deleted.items() if (self._cache, key) not in transaction.changes}
+        deleted = self.deleted.copy()  # another thread of the request may add to it
+        self.deleted = {own: key for own, key in deleted.items() if (self._cache, key) not in transaction.changes}
         return [self._repeat_deletes, self._repeat_clears] if transaction.wrote else []
 
     def may_remove(self, own: Key) -> bool:
@@ -138,7 +137,7 @@ def repeat_deletes(cache: LoaderApi, keys: Iterable[Any]) -> None:
         calls = _calls_in(transaction, cache)
         for own in deleted:
             calls.written.pop(own, None)
-        if not transaction.wrote and len(calls.deleted) >= _MOST_BEFORE_A_WRITE:
+        if len(calls.deleted) >= MOST_BEFORE_A_WRITE and (transaction.autocommits or not transaction.wrote):
             calls.deleted.clear()
             calls.written.clear()
         calls.deleted |= deleted

@@ -19,7 +19,6 @@ import pytest
 from crdtcache.loading.refresh.caller_state import _OF_THE_REQUEST, variables
 from crdtcache.loading.routes.find_view import layers_of
 from crdtcache.loading.routes.side_effects import flask_effects, flask_session
-from crdtcache.loading.transactions.tracking import worker_of
 from crdtcache.values.attributes import derived_attributes
 from tests.extras import needed
 
@@ -243,20 +242,6 @@ def test_sqlalchemy():
         session.flush()
         assert list(session.get_transaction()._deleted) == [sa.inspect(item)]
     engine.dispose()
-
-
-@pytest.mark.parametrize("in_group", [False, True])
-def test_anyio_shows_the_task_for_which_a_thread_works(in_group):
-    anyio = needed("anyio")
-
-    async def work():
-        assert await anyio.to_thread.run_sync(worker_of) is asyncio.current_task()
-
-    async def group():
-        async with anyio.create_task_group() as tasks:
-            tasks.start_soon(work)
-
-    asyncio.run(group() if in_group else work())
 
 
 def test_uvicorn_records_the_signal_that_ends_it():

@@ -194,7 +194,7 @@ def test_a_deleted_row_stays_deleted(session, post, how):
     ("sql", "credits"),
     [
         ("select count(*), lower(title) from post", 10),
-        ("select last_insert_rowid()", 110),
+        ("select last_insert_rowid()", 10),
         ("begin immediate", 110),
         ("delete from likes", 110),
         ("update user set credits = credits + 5", 115),

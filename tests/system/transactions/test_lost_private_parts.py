@@ -1,4 +1,4 @@
-"""If SQLAlchemy, anyio or Django has renamed a private part, transactions and `attach` take a safe way."""
+"""If SQLAlchemy or Django has renamed a private part, transactions and `attach` take a safe way."""
 
 import pytest
 
@@ -76,40 +76,6 @@ with orm.Session(engine) as session:
 def test_attach_raises_if_it_cannot_recognize_a_mapped_class(tmp_path):
     output, _ = without("_sa_class_manager", "sqlalchemy", SHOP + UNRECOGNIZED, tmp_path)
     assert "lacks its private part _sa_class_manager" in output
-
-
-DEPENDENCY = """
-import fastapi
-from fastapi.testclient import TestClient
-
-follow_sessions()
-app = fastapi.FastAPI()
-
-def writing():
-    with orm.Session(engine) as session, session.begin():
-        session.execute(sa.update(shop.Wallet).values(amount=0))
-        yield
-
-def view():
-    cache.invalidates("wallet")(bool)()
-    cache["wallet"] = "loaded by another before the commit"
-
-async def async_view():
-    view()
-
-for path, endpoint in {"/sync": view, "/async": async_view}.items():
-    app.post(path, dependencies=[fastapi.Depends(writing)])(endpoint)
-    print(TestClient(app).post(path).status_code, list(cache))
-"""
-
-
-@pytest.mark.sampled
-@pytest.mark.parametrize("part", ["threadlocals", "current_cancel_scope", "_host_task", "_child_scopes"])
-def test_without_a_part_of_anyio_a_dependency_still_shows_its_transaction(part, tmp_path):
-    needed("sqlalchemy"), needed("fastapi")
-    output, log = without(part, "anyio", SHOP + DEPENDENCY, tmp_path)
-    assert output == "200 []\n200 []"
-    assert warns_once(log, "anyio", part)
 
 
 IN_DJANGO = """
