@@ -43,6 +43,11 @@ class FollowedTransaction(Transaction):
         session = self._session()
         return super().is_dirty() or (session is not None and bool(session.new or session.deleted or session.dirty))
 
+    def is_broken(self, error: BaseException) -> bool:
+        session = self._session()
+        has_failed_flush = not (self.ended or session is None or session.is_active)
+        return has_failed_flush or super().is_broken(error)
+
     def rejects(self, value: object) -> bool:
         session = self._session()
         if session is None:
@@ -97,7 +102,8 @@ class Watcher:
             self.has_locked = True
         if self.has_locked or traits.may_write:
             self.only_reads = False
-        if locks:
+        if locks and self.transaction is not None:
+            self.transaction.has_locked = True
             note_lock()
         if self.transaction is not None and self.transaction.outer:  # or else the connection notes it there
             self.transaction.note(sql)
@@ -120,6 +126,7 @@ class Watcher:
 def watch_sessions() -> None:
     """Add the watcher's listeners."""
     event.listen(Session, "after_transaction_end", _ended)
+    event.listen(Session, "after_rollback", _rolled_back)
     event.listen(Session, "after_begin", _connected)
     event.listen(Session, "after_transaction_create", _created)
 
@@ -173,6 +180,12 @@ def _connected(session: Any, began: Any, connection: Any) -> None:
         take_over(connection, transaction)
     else:
         transaction.outer += (of_connection,)
+
+
+def _rolled_back(session: Any) -> None:
+    """The changes that a rollback drops before their flush count as lost writes."""
+    if (transaction := watcher_of(session).transaction) is not None and transaction.is_dirty():
+        transaction.wrote = True
 
 
 def _ended(session: Any, ended: Any) -> None:

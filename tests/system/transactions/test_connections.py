@@ -8,7 +8,8 @@ import pytest
 
 from crdtcache import MISSING, Node
 from crdtcache.loading.refresh.caller_state import variables
-from crdtcache.loading.transactions.tracking import current, has_written_or_locked
+from crdtcache.loading.transactions.tracking import Transaction, current, has_written_or_locked
+from crdtcache.testing import FakeClock
 from tests.extras import needed
 from tests.system.transactions.serving import serving
 from tests.system.transactions.test_sqlalchemy import Base, Item, apart
@@ -105,10 +106,10 @@ def test_a_save_in_a_bound_session_waits_for_the_connection(engine, cache, end, 
 
 def test_a_failed_statement_of_a_connection_keeps_a_save_out(engine, cache):
     with engine.begin() as connection:
-        cache.writes("price")(lambda: connection.execute(RAISE) and 8)()
+        cache.writes("price")(lambda used: used.execute(RAISE) and 8)(connection)
         with suppress(sa.exc.DBAPIError):
             connection.execute(sa.text("select * from nowhere"))
-    assert "price" not in cache
+    assert list(cache) == []
 
 
 def test_an_async_connection(engine, price):
@@ -188,3 +189,69 @@ def test_a_transaction_counts_whichever_thread_has_used_it(engine, price, kind):
 def test_a_refresh_in_the_background_is_outside_the_transactions_of_its_request(engine):
     with serving("GET"), engine.begin():
         assert (len(current()), variables().run(current)) == (1, ())
+
+
+@pytest.mark.parametrize("is_nested", [False, True])
+def test_the_result_of_a_run_that_has_locked_is_not_stored(engine, cache, is_nested):
+    @cache.cached(key="locked")
+    def locked():
+        with orm.Session(engine) as session:
+            return session.scalar(PRICE.with_for_update())
+
+    load = cache.cached(key="outer")(lambda: locked() + 0) if is_nested else locked
+    assert (load(), load(), list(cache)) == (7, 7, [])
+
+
+def test_a_lock_keeps_out_neither_a_save_nor_other_results(engine, cache, price):
+    with orm.Session(engine) as session:
+        cache.writes("saved")(lambda used: used.scalar(PRICE.with_for_update()))(session)
+        session.commit()
+        session.scalar(PRICE.with_for_update())
+        assert (price(session), has_written_or_locked()) == (7, True)
+    assert dict(cache) == {"saved": 7, "price": 7}
+
+
+def test_a_caller_that_waits_for_a_run_that_locks_takes_its_own_lock(cache):
+    callers = []
+
+    @cache.cached(key="locked", ignore=["caller"])
+    async def locked(caller):
+        await asyncio.sleep(0)
+        Transaction().note("select id from item for update")
+        callers.append(caller)
+
+    async def main():
+        await asyncio.gather(*map(locked, range(3)))
+
+    asyncio.run(main())
+    assert sorted(callers) == [0, 1, 2]
+
+
+@pytest.mark.parametrize(
+    ("statement", "locks"),
+    [
+        ("select * from t for no key update skip locked", True),
+        ("select * from t lock in share mode", True),
+        ("select pg_advisory_xact_lock(1)", True),
+        ("select lock, \"for update\" from t where note = 'for share' -- for update", False),
+    ],
+)
+def test_a_statement_that_locks_is_noticed(statement, locks):
+    transaction = Transaction()
+    apart(transaction.note, statement)
+    assert transaction.has_locked is locks
+
+
+def test_a_stale_result_hides_no_rollback_of_a_change_that_was_not_flushed(engine):
+    def refresh():
+        session.rollback()
+        raise ConnectionError
+
+    clock, runs = FakeClock(), [refresh, lambda: "old"]
+    load = Node(clock=clock).cached(key="k", ttl=1, stale_ttl=60)(lambda: runs.pop()())  # noqa: PLW0108
+    load()
+    clock.tick(2)
+    with orm.Session(engine) as session:
+        session.add(Item(id=2))
+        with pytest.raises(ConnectionError):
+            load()
