@@ -205,3 +205,9 @@ def test_the_first_closures_of_two_processes_share_nothing():
 
     north, south = owner(Session(info={"tenant": "north"})), owner(Session(info={"tenant": "south"}))
     assert north.key() == north.key() != south.key()
+
+
+def test_a_writer_that_closes_over_a_session_stores_for_other_functions():
+    session, cache = needed("sqlalchemy.orm").Session(), Node()
+    cache.writes("owner")(lambda: session and "saved")()
+    assert cache.cached(key="owner")(lambda: "loaded")() == "saved"
