@@ -30,6 +30,28 @@ def test_a_session_lasts_while_it_is_used():
         sessions.save(token, {})
 
 
+@pytest.mark.parametrize("ttl", [None, "30d"])
+def test_max_age_ends_a_session_however_it_is_used(ttl):
+    clock = FakeClock()
+    sessions = Sessions(Node(clock=clock), max_age="12h")
+    token = sessions.log_in(42, ttl=ttl)
+    for visits in range(35):
+        clock.tick("20m")
+        sessions.save(token, {"visits": visits})
+    later = sessions.log_in(42)
+    clock.tick("1199s")
+    assert sessions.get(token) == {"user": 42, "visits": 34}
+    clock.tick("2s")
+    assert (sessions.get(token), sessions.get(later)) == (None, {"user": 42})
+    with pytest.raises(SessionEnded):
+        sessions.save(token, {})
+
+
+def test_max_age_must_be_positive():
+    with pytest.raises(ConfigError, match="max_age"):
+        Sessions(Node(), max_age=0)
+
+
 @pytest.mark.parametrize("ttl", [60, 30 * 86_400])
 def test_a_session_keeps_its_own_ttl_through_reads_and_saves(ttl):
     clock = FakeClock()
