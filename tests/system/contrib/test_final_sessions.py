@@ -71,7 +71,9 @@ def change():
 
 
 @pytest.mark.parametrize("codec", [None, Salted()])
-@pytest.mark.parametrize(("ending", "rest"), [(log_out, change), (log_out, bool), (drop_user, bool)])
+@pytest.mark.parametrize(
+    ("ending", "rest"), [(log_out, change), (log_out, bool), (drop_user, bool), (drop_user, change)]
+)
 def test_a_running_request_of_flask_undoes_no_log_out(ending, rest, codec):
     with Node(listen=None, control=False, codec=codec) as node:
         site = Site(node)
@@ -86,6 +88,21 @@ def test_a_request_that_reads_many_sessions_and_deletes_its_own_stays_logged_out
     keys = [cookie.replace("=", ":") for cookie in cookies]
     assert site.run(cookies[0], lambda: [len(site.cache.get_many(*keys[1:])), site.cache.delete(keys[0])]) == [39, True]
     assert [site.user(cookie) for cookie in cookies[:2]] == [None, "Ada"]
+
+
+def test_a_save_that_meets_a_newer_session_writes_only_its_own_changes(alone):
+    site = Site(alone)
+    cookie = site.log_in()
+    site.run(cookie, lambda: session.update(coupon="tea", language="en"))
+
+    def slow_request():
+        session["items"].append("cup")
+        del session["coupon"]
+        site.run(cookie, lambda: session.update(user="Bob", language="fr", theme="dark"))
+
+    site.run(cookie, slow_request)
+    saved = site.run(cookie, lambda: {name: session[name] for name in session if name != "_permanent"})
+    assert saved == {"user": "Bob", "items": ["cup"], "language": "fr", "theme": "dark"}
 
 
 def test_a_change_inside_a_session_is_saved(alone):
@@ -256,7 +273,7 @@ def test_each_removal_of_a_session_of_django_is_final():
     )
 
 
-def test_an_unchanged_session_of_django_does_not_replace_a_newer_one():
+def test_an_unchanged_field_of_a_session_of_django_does_not_replace_a_newer_one():
     script(
         DJANGO
         + """
@@ -278,6 +295,9 @@ def test_an_unchanged_session_of_django_does_not_replace_a_newer_one():
         thread.submit(demote, page.session_key).result()
     page.save()
     assert SessionStore(page.session_key)["admin"] is False
+    page["theme"] = "dark"
+    page.save()
+    assert SessionStore(page.session_key).load() == {"admin": False, "theme": "dark"}
     """
     )
 
