@@ -9,7 +9,7 @@ argument.
   entries, and `forgotten_horizon` then refuses the writes that come too late.
 - Counters: `counter_writes` adds, `counter_value` defines the sum, and `counters` keeps it ready.
 - Computed values: `load_order` orders them against invalidations, with `source_lag` and `crossed_changes`.
-  `removals` keeps recent deletes for fills, and `tag_lifetime` keeps the tags of values.
+  `removals` and `pattern_deletes` keep the deletes that no tombstone of the key shows. `tag_lifetime` keeps tags.
 - Locks: `reservations` keeps a key taken across regions, and `fencing` makes the tokens.
 - `large_values` tracks the values that are on their way. `internal_keys` has the keys that the map makes for itself.
 - `change_journal` records changes for event handlers and the disk. `checkpoint` saves and restores, in `entry_columns`.

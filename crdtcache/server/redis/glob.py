@@ -2,12 +2,12 @@
 
 from collections.abc import Callable
 
-from crdtcache.cache import glob
+from crdtcache.core import glob
 from crdtcache.server.redis.protocol import CommandError
 
 
 def matcher(pattern: bytes) -> Callable[[bytes], object]:
-    """As `cache.glob.matcher`. Raises `CommandError`."""
+    """As `core.glob.matcher`. Raises `CommandError`."""
     try:
         return glob.matcher(pattern)
     except ValueError as error:

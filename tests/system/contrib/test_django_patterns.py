@@ -3,8 +3,8 @@
 import pytest
 
 from crdtcache import Node
-from crdtcache.cache.key_patterns import KeyPattern
 from crdtcache.contrib._shared.internals import Internals
+from crdtcache.core.map.pattern_deletes import KeyPattern
 from crdtcache.core.wire import replica_calls
 from tests.backends import backend, pytest_generate_tests, storing  # noqa: F401
 

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from functools import lru_cache
 from typing import Final
 
-_LONGEST: Final = 2_048  # the longest pattern in bytes; much longer ones take seconds to compile
+LONGEST: Final = 2_048  # the longest pattern in bytes; much longer ones take seconds to compile
 _LITERAL_START: Final = re.compile(r"(?:[^*?[\\]|\\.)*", re.DOTALL)
 _ESCAPED: Final = re.compile(r"\\(.)", re.DOTALL)
 
@@ -39,8 +39,8 @@ def matcher(pattern: bytes) -> Callable[[bytes], object]:
     >>> bool(matcher(b"user:*")(b"user:42")), bool(matcher(b"h[^e]llo")(b"hello"))
     (True, False)
     """
-    if len(pattern) > _LONGEST:
-        raise ValueError(f"a pattern has at most {_LONGEST} bytes")
+    if len(pattern) > LONGEST:
+        raise ValueError(f"a pattern has at most {LONGEST} bytes")
     parts, at = [b""], 0  # the pieces of the pattern between its stars
     while at < len(pattern):
         char = pattern[at : at + 1]
