@@ -32,6 +32,7 @@ from crdtcache import Node, Tuning
 from crdtcache.config import argument_checks
 from crdtcache.config.times_and_sizes import Seconds, seconds, span_ms
 from crdtcache.errors import ArgumentTypeError, ConfigError, StateError
+from crdtcache.loading.transactions.after_commit import last_saves
 from crdtcache.node import assembly_of
 from crdtcache.process.event_loops import refuse_loop
 from crdtcache.process.wait import await_until, wait_until
@@ -185,6 +186,7 @@ class LocalCluster(Sequence[Node[Any, Any]]):
         self._thread.join()
 
     def _close_node(self, node: Node[Any, Any]) -> None:
+        last_saves.pop(assembly_of(node).state.waiters, None)  # no node stays that could serve an old row
         if self._cuts and "close_timeout" not in self._settings:
             node.close(_CUT_CLOSE_S)
         else:

@@ -12,12 +12,13 @@ removes all that the process has stored meanwhile, and raises.
 
 import functools
 import inspect
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
 from types import TracebackType
 from typing import Any, Final, cast
 
 from crdtcache.errors import ConfigError, StateError
+from crdtcache.loading.transactions.cancellations import causes
 from crdtcache.loading.transactions.tracking import Transaction, current, unseen
 from crdtcache.process import request_scope
 from crdtcache.process.event_loops import current_caller
@@ -46,7 +47,7 @@ class _BlockTransaction(Transaction):
 
         A cancellation may have interrupted a statement.
         """
-        return any(kind.__name__ in _OF_A_DRIVER for each in _causes(error, set()) for kind in type(each).__mro__)
+        return any(kind.__name__ in _OF_A_DRIVER for each in causes(error, set()) for kind in type(each).__mro__)
 
     def has_moved(self) -> bool:
         """Whether the caller has another context than the one that began the block."""
@@ -55,15 +56,6 @@ class _BlockTransaction(Transaction):
         except ValueError:
             return True
         return False
-
-
-def _causes(error: BaseException | None, seen: set[int]) -> Iterator[BaseException]:
-    if error is not None and id(error) not in seen:
-        seen.add(id(error))
-        yield error
-        members = error.exceptions if isinstance(error, BaseExceptionGroup) else ()
-        for each in (error.__cause__, error.__context__, *members):
-            yield from _causes(each, seen)
 
 
 class Deferred:

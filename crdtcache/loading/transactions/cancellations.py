@@ -1,0 +1,42 @@
+"""Repeats the invalidations of a writer that was cancelled or has timed out, because its write may still come.
+
+    writer     UPDATE waits for a lock ... cancelled, invalidates            (its thread) commits
+    reader                                                        caches the old row
+
+Nothing tells when that write ends. So the invalidations are repeated after 1, 2, 4 and up to 64 seconds.
+"""
+
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+from crdtcache.errors import StateError
+from crdtcache.loading.refresh.caller_state import variables
+from crdtcache.loading.transactions import after_commit
+
+_LAST_TURN: Final = 64  # each turn comes `after_commit.DELAY_S` after the one before
+
+
+def causes(error: BaseException | None, seen: set[int]) -> Iterator[BaseException]:
+    """`error`, and all that have led to it."""
+    if error is not None and id(error) not in seen:
+        seen.add(id(error))
+        yield error
+        members = error.exceptions if isinstance(error, BaseExceptionGroup) else ()
+        for each in (error.__cause__, error.__context__, *members):
+            yield from causes(each, seen)
+
+
+def repeat_if_cancelled(error: BaseException, invalidate: Callable[[], object]) -> None:
+    """Call `invalidate` again and again in another thread, if `error` has come from a cancellation or a timeout."""
+    if any(isinstance(each, TimeoutError) or not isinstance(each, Exception) for each in causes(error, set())):
+        after_commit.later(partial(_take_turn, 1, partial(variables().run, invalidate)))
+
+
+def _take_turn(number: int, invalidate: Callable[[], object]) -> None:
+    if number < _LAST_TURN:
+        after_commit.later(partial(_take_turn, number + 1, invalidate))
+    if number.bit_count() == 1:
+        with suppress(StateError):  # the node has left its cluster
+            invalidate()

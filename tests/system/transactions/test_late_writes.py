@@ -1,0 +1,97 @@
+"""A write may come after its caller has gone: after a cancellation, a close, or the start of a task of Celery."""
+
+import asyncio
+import time
+from concurrent.futures import Future
+from contextlib import suppress
+
+import pytest
+
+from crdtcache import Node
+from crdtcache.cache.waiting_writes import BlockingCalls
+from crdtcache.testing import LocalCluster
+from tests.extras import needed
+
+
+@pytest.fixture
+def due(monkeypatch):
+    """The delayed calls. Each comes a second after it was added."""
+    calls = []
+    monkeypatch.setattr("crdtcache.loading.transactions.after_commit.later", calls.append)
+    return calls
+
+
+async def cancelled():
+    asyncio.current_task().cancel()
+    await asyncio.Event().wait()
+
+
+async def timed_out():
+    try:
+        await asyncio.wait_for(asyncio.Event().wait(), 0)
+    except TimeoutError:
+        raise LookupError from None
+
+
+def timed_out_in_a_thread():
+    Future().result(0)
+
+
+def refused():
+    raise LookupError
+
+
+@pytest.mark.parametrize("write", [cancelled, timed_out, timed_out_in_a_thread, refused])
+@pytest.mark.parametrize("way", ["writes", "invalidates", "a tag"])
+def test_only_a_writer_that_was_cut_short_invalidates_again(due, way, write):
+    cache, seconds = Node(), []
+    decorator = cache.invalidates(tags=["roles"]) if way == "a tag" else getattr(cache, way)("role")
+    with suppress(asyncio.CancelledError, LookupError, TimeoutError):
+        asyncio.run(decorator(write)())
+    for second, call in enumerate(due, 1):
+        cache.set("role", "read before the commit", tags=["roles"])
+        call()
+        seconds += [second] * ("role" not in cache)
+    assert seconds == ([] if write is refused else [1, 2, 4, 8, 16, 32, 64])
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_close_waits_for_the_check_of_a_save(is_async):
+    with LocalCluster(2) as cluster:
+        job, web = cluster
+
+        @job.writes("price")
+        def save():
+            time.sleep(0.002)  # a later millisecond
+            web.set("price", "committed first")
+            time.sleep(0.002)  # a later millisecond
+            return "committed last"
+
+        cluster.latency("100ms")
+        save()
+        asyncio.run(job.aclose()) if is_async else job.close()
+        assert web.get("price") != "committed first"
+
+
+@pytest.mark.parametrize("change", ["delete", "tag", "writes", "set"])
+def test_a_task_of_celery_leaves_when_the_region_has_the_removals(monkeypatch, change):
+    app = needed("celery").Celery(broker="memory://", set_as_current=False)
+    waits, wait_region = [], BlockingCalls.wait_region
+    with LocalCluster(2) as cluster, app:
+        web, worker = cluster
+        web.set("rate", "old", tags=["rates"])
+        assert cluster.converged()
+        monkeypatch.setattr(BlockingCalls, "wait_region", lambda *given: waits.append(wait_region(*given)))
+        cluster.latency("30ms")
+        changes = {
+            "delete": lambda: web.delete("rate"),
+            "tag": lambda: web.invalidate_tags("rates"),
+            "writes": web.writes("rate")(lambda: "new"),
+            "set": lambda: web.set("another", 1),
+        }
+        changes[change]()
+        app.send_task("offer")
+        app.send_task("offer")
+        assert len(waits) == (change != "set")
+        assert change == "set" or waits == [False] or worker.get("rate") != "old"  # a busy machine may time out
