@@ -88,7 +88,7 @@ def _follow_starlette() -> None:
         finally:
             request_scope.end(opened, app)
 
-    Starlette.__call__ = serve  # type: ignore[method-assign, assignment]
+    Starlette.__call__ = serve
 
 
 def _follow_celery() -> None:

@@ -8,11 +8,11 @@ Nothing tells when that write ends. So the invalidations are repeated after 1, 2
 
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from contextvars import Context
 from functools import partial
 from typing import Final
 
 from crdtcache.errors import StateError
-from crdtcache.loading.refresh.caller_state import variables
 from crdtcache.loading.transactions import after_commit
 
 _LAST_TURN: Final = 64  # each turn comes `after_commit.DELAY_S` after the one before
@@ -31,7 +31,7 @@ def causes(error: BaseException | None, seen: set[int]) -> Iterator[BaseExceptio
 def repeat_if_cancelled(error: BaseException, invalidate: Callable[[], object]) -> None:
     """Call `invalidate` again and again in another thread, if `error` has come from a cancellation or a timeout."""
     if any(isinstance(each, TimeoutError) or not isinstance(each, Exception) for each in causes(error, set())):
-        after_commit.later(partial(_take_turn, 1, partial(variables().run, invalidate)))
+        after_commit.later(partial(_take_turn, 1, partial(Context().run, invalidate)))
 
 
 def _take_turn(number: int, invalidate: Callable[[], object]) -> None:
