@@ -10,8 +10,8 @@ delete which is still on its way beats them. The low bits of such an `as_of` are
     set, delete     its stamp                        none
     save            the entry that it replaces       `SAVE`
     fill            its miss                         `FILL` or `FILL_AFTER_CHANGE`
-    load            its beginning (A1)               `LOAD`
-    write-through   a stamp from its beginning (A3)  0
+    load            its beginning                    `LOAD`
+    write-through   a stamp from its beginning       0
     add             `load_ms` before its stamp       0, or that of a load if the key has changed since
 """
 
@@ -119,7 +119,7 @@ class Moment(NamedTuple):
 
 
 def slow_clock_ms(max_drift_ms: int) -> int:
-    """How far the clock of another process may be behind. A clock that is further off is corrected (T3)."""
+    """How far the clock of another process may be behind. A clock that is further off gets a correction (T3)."""
     return max_drift_ms // 2
 
 
@@ -156,7 +156,7 @@ def as_of_fill(missed: Moment, replaced: Entry | None, max_drift_ms: int) -> int
     """The `as_of` of a fill (A7): the time of its miss, unless the `replaced` entry is later."""
     changed = 0 if replaced is None else changed_at(replaced)
     knows_a_change = stamp_ms(max(missed.began, changed)) > missed.wall_ms - max_drift_ms
-    earliest = max(missed.began, changed, without_kind(just_before(missed.wall_ms)))
+    earliest = max(changed, without_kind(max(missed.began, just_before(missed.wall_ms))))
     return marked(earliest, FILL_AFTER_CHANGE if knows_a_change else FILL)
 
 

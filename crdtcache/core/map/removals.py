@@ -3,7 +3,7 @@
     request 1    get: miss      reads the old row                                    set: dropped
     request 2                                       changes the row, deletes, sets
 
-The second request has replaced the tombstone of its own delete. A full cache also forgets tombstones early (F6).
+The second request has replaced the tombstone of its own delete. A full cache also forgets tombstones (F6) early.
 
 Decision: the record names each key exactly, because no `set` may be dropped for the delete of another key. Refused: the
 shares of `load_order`, and the filters of the horizon.

@@ -8,7 +8,7 @@ from crdtcache.core.entry import Key
 from crdtcache.tuning import Tuning
 
 
-class Changes(Protocol):
+class LatestChanges(Protocol):
     """Tells `SourceLag` when a key was last changed. A replica's `Operations` and a follower both provide it."""
 
     tuning: Tuning
@@ -37,14 +37,14 @@ class SourceLag(NamedTuple):
     #: Whether the source may also lack the changes that are known here, so that the value must expire early.
     shortens: bool = True
 
-    def as_of(self, changes: Changes, key: Key, as_of: int) -> int:
+    def as_of(self, changes: LatestChanges, key: Key, as_of: int) -> int:
         """Move a load's `as_of` back by the source's lag, but not before the latest known change of `key`."""
         if not self.lag_ms:
             return as_of
         reflected = max(0, self.began_ms - self.lag_ms - changes.tuning.max_drift_ms) << COUNTER_BITS
         return min(as_of, max(reflected, changes.latest(key)) | (STEP - 1))
 
-    def expiry(self, changes: Changes, keys: Iterable[Key], expires_at: int) -> int:
+    def expiry(self, changes: LatestChanges, keys: Iterable[Key], expires_at: int) -> int:
         """Shorten `expires_at` to the end of the lag if the load may have read outdated data.
 
         `keys` are the value's own key and those of its tags. An expiry of 0 means never.

@@ -16,3 +16,15 @@ def test_a_silent_replica_still_lets_only_the_delete_win():
                 follower.set_many({"deleted": "old", "kept": "row"})
         assert follower.wait_replicated(timeout=30).ok
         assert dict(replica) == {"kept": "row"}
+
+
+def test_a_fill_with_tags_is_dropped_while_the_replica_is_silent():
+    with led() as (replica, follower):
+        with request():
+            assert not follower.get_many(["roster", "plain"])
+            elsewhere(replica.invalidate_tags, "team")
+            with replica._state.lock:
+                follower.set("roster", "old", tags=["team"])
+                follower.set("plain", "row")
+        assert follower.wait_replicated(timeout=30).ok
+        assert dict(replica) == {"plain": "row"}
