@@ -251,3 +251,60 @@ def loaded_too_much(loaded: Sequence[str], forbidden: Sequence[str]) -> list[str
         for name in loaded
         if any(name == top or name.startswith(f"{top}.") for top in forbidden)
     ]
+
+
+_LAYOUT = {
+    "COUNTER_BITS",
+    "STEP",
+    "PIN",
+    "HAS_TAGS",
+    "GUARDING",
+    "REPEATED",
+    "LOAD",
+    "FILL",
+    "FILL_AFTER_CHANGE",
+    "SAVE",
+}
+_ON_BITS = (ast.BitAnd, ast.BitOr, ast.LShift, ast.RShift, ast.Mod)
+_OF_STAMP = re.compile(r"(\[(STAMP|AS_OF|TOUCH)\]|(\b|_)(stamp|as_of))$")
+
+
+def bits_of_stamps(source: str) -> list[str]:
+    """What only `core` may do: to take a stamp apart, to guess the kind of a write, or to allow for a slow clock."""
+    found = []
+    for node in nodes(source):
+        match node:
+            case ast.ImportFrom(module="crdtcache.core.clock" | "crdtcache.core.order"):
+                is_fault = any(alias.name in _LAYOUT for alias in node.names)
+            case ast.Attribute(value=ast.Name(id="clock" | "order")):
+                is_fault = node.attr in _LAYOUT
+            case ast.BinOp(left=ast.Constant(value=str() | bytes())):
+                is_fault = False  # a format
+            case ast.BinOp(left=left, right=right) | ast.AugAssign(target=left, value=right):
+                is_fault = _computes_with_a_stamp(node.op, left, right)
+            case ast.Compare(left=ast.Subscript() as left, comparators=[ast.Subscript() as right]):
+                fields = {ast.unparse(left.slice), ast.unparse(right.slice)}
+                is_fault = fields == {"AS_OF", "STAMP"} and ast.unparse(left.value) == ast.unparse(right.value)
+            case _:
+                continue
+        if is_fault:
+            found.append(f"line {node.lineno}: ask `core.order` instead of `{ast.unparse(node)}`")
+    return found
+
+
+def _computes_with_a_stamp(operator: ast.operator, left: ast.expr, right: ast.expr) -> bool:
+    if isinstance(operator, ast.FloorDiv):
+        return ast.unparse(left).endswith("max_drift_ms")
+    if not isinstance(operator, _ON_BITS):
+        return False
+    sides = ast.unparse(left), ast.unparse(right)
+    makes_a_stamp = isinstance(operator, ast.LShift) and sides[1] == "16" and "_ms" in sides[0]
+    return makes_a_stamp or any(map(_OF_STAMP.search, sides))
+
+
+def bits_of_stamps_in_c(source: str) -> list[str]:
+    """The lines of C that have their own copy of what `stamps.h` defines."""
+    copy = re.compile(
+        r"#define (COUNTER_BITS|STEP|PIN|GUARDING|FINAL|SESSION)\b|(stamp|as_of|touch)\)? *(%|&|>>|<<) *\w"
+    )
+    return [f"line {number}: use stamps.h" for number, line in enumerate(source.splitlines(), 1) if copy.search(line)]

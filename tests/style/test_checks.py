@@ -123,3 +123,33 @@ def test_the_readme_command():
     assert checks.readme_command_faults(README, COMMAND, f"set -e\n{COMMAND}\n")
     assert checks.readme_command_faults(README.replace(COMMAND, "pytest"), "pytest", "")
     assert checks.readme_command_faults(README.replace(COMMAND, COMMAND + "\npytest"), COMMAND, "")
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "from crdtcache.core.clock import STEP",
+        "kind = clock.PIN",
+        "kind = entry[STAMP] % 64",
+        "ms = version.stamp >> 16",
+        "as_of |= 63",
+        "began = wall_ms << 16",
+        "was_set = entry[AS_OF] == entry[STAMP]",
+        "slack = tuning.max_drift_ms // 2",
+    ],
+)
+def test_bits_of_stamps(source):
+    assert checks.bits_of_stamps(source)
+
+
+@pytest.mark.parametrize(
+    "source",
+    ["from crdtcache.core.clock import stamp_ms", "tag[AS_OF] > value[STAMP]", "'%x' % stamp", "size = 1 << 16"],
+)
+def test_stamps_as_plain_numbers(source):
+    assert not checks.bits_of_stamps(source)
+
+
+def test_bits_of_stamps_in_c():
+    assert len(checks.bits_of_stamps_in_c("#define STEP 64\nreturn record->stamp % 64 == 32;")) == 2
+    assert not checks.bits_of_stamps_in_c("#define STEP_BYTES 64\nreturn entry.stamp && stamp_kind(entry.stamp);")

@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -10,6 +11,7 @@ from pathlib import Path
 import pytest
 
 import crdtcache
+from crdtcache.core import clock
 from tests.style import checks
 
 TOP = Path(__file__).resolve().parents[2]
@@ -37,6 +39,7 @@ DEPENDENCIES = (
 RULES = (
     (checks.impure_calls, PURE),
     (checks.set_iteration, PURE),
+    (checks.bits_of_stamps, [path for path in PACKAGE if not path.is_relative_to(TOP / "crdtcache/core")]),
     (checks.no_docstring, [*PACKAGE, *SIMULATOR, *TESTS]),
     (
         lambda source: checks.foreign_imports(source, DEPENDENCIES, sys.stdlib_module_names | {"annotationlib"}),
@@ -144,3 +147,12 @@ def test_the_plugin_of_pytest_loads_no_node():
     code = "import inspect, crdtcache.contrib.pytest as plugin\n"
     code += "for name in plugin.__all__: inspect.signature(getattr(plugin, name))"
     assert checks.loaded_too_much(loaded_by(code), ("crdtcache.node", "crdtcache.core")) == []
+
+
+def test_the_c_code_takes_the_form_of_a_stamp_from_one_header():
+    header = TOP / "crdtcache/native/stamps.h"
+    defined = dict(re.findall(r"#define (\w+) (\d+)", header.read_text()))
+    assert "STEP" in defined
+    assert defined == {name: str(getattr(clock, name)) for name in defined}
+    others = [path for path in sorted(header.parent.glob("*.[ch]")) if path != header]
+    assert not {path.name: found for path in others if (found := checks.bits_of_stamps_in_c(path.read_text()))}
