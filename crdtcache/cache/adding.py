@@ -3,12 +3,16 @@
 On a node without peers, the check and the write are one step, so such a call waits for nothing. Otherwise it is an
 election in the region (`runtime.waits.confirmed_add`). It takes no pin unless it asks for one, because it may be a
 plain fill. In an outage it stores nothing, and raises nothing.
+
+The same election gives one winner to `pop`. Its caller adds a hidden claim on the key, takes the value, and deletes the
+claim. The next winner has thus seen the delete of the key.
 """
 
 from collections.abc import Iterable
 from datetime import datetime
 from functools import partial
-from typing import Any
+from hashlib import blake2b
+from typing import Any, Final
 
 from crdtcache.cache import presence
 from crdtcache.cache.arguments import ArgumentConverter, Deadline
@@ -18,15 +22,20 @@ from crdtcache.cache.state.node_state import NodeState
 from crdtcache.cache.state.write_gate import WriteKind
 from crdtcache.cache.waiting_reads import WaitPolicy
 from crdtcache.cache.waiting_writes import BlockingCalls, Encoded
-from crdtcache.cache.writing import Writer
+from crdtcache.cache.writing import KEPT, Writer
 from crdtcache.config.times_and_sizes import Default, Seconds
 from crdtcache.core.clock import FINAL
-from crdtcache.core.entry import Version, version_of
+from crdtcache.core.entry import OWN_TAG, Version, key_bytes, version_of
 from crdtcache.core.wire.regional import key_region
-from crdtcache.errors import ConfigError
-from crdtcache.process.event_loops import refuse_loop
+from crdtcache.errors import ConfigError, NoAnswer
+from crdtcache.process.event_loops import event_loop, refuse_loop
+from crdtcache.process.wait import now, wait_until
 from crdtcache.timeouts import TIMEOUTS
 from crdtcache.values.tag_envelope import overhead
+
+_CLAIM: Final = f"{OWN_TAG}pop:"  # no count, listing or event shows such a key
+_CLAIM_S: Final = 5.0  # the TTL of a claim, in case its process dies; it outlasts an election
+_PAUSE_S: Final = 0.005  # how often a `pop` looks whether its rival is done
 
 
 def checked_confirm(confirm: object, call: str) -> Confirm:
@@ -39,7 +48,7 @@ def checked_confirm(confirm: object, call: str) -> Confirm:
 
 
 class Adder:
-    """Carries out one node's calls that store only a missing key."""
+    """Carries out one node's calls that store only a missing key, or that take a value."""
 
     def __init__(
         self, state: NodeState, converter: ArgumentConverter, reader: Reader, writer: Writer, waiting: BlockingCalls
@@ -86,6 +95,30 @@ class Adder:
             "replaces_lost": not counter,
             "wait_policy": WaitPolicy(TIMEOUTS.successor_s, 0),
         }
+
+    def pop(self, key: Any) -> object:
+        """As `Writer.pop`, but of simultaneous callers in the region only one gets the value. Raises `NoAnswer`."""
+        if not self.needs_election():
+            return self._writer.pop(key)
+        end_s = now() + TIMEOUTS.answer_s
+        while (value := self._writer.pop(key, may_take=False)) is KEPT:
+            claim = _CLAIM + blake2b(key_bytes(self._converter.as_key(key)), digest_size=16).hexdigest()
+            if self._has_claimed(claim):
+                try:
+                    return self._writer.pop(key)
+                finally:
+                    self._writer.delete_unseen(claim)
+            if now() >= end_s:
+                raise NoAnswer("other callers have been popping this key all the time, so nothing was changed")
+            wait_until(bool, _PAUSE_S)
+        return value
+
+    def _has_claimed(self, claim: str) -> bool:
+        if not self._state.can_wait():
+            refuse_loop("pop(), which waits for the region,", "await node.apop(...)")
+        outage_s = TIMEOUTS.answer_s if event_loop() is None else TIMEOUTS.successor_s
+        options = self._options(TIMEOUTS.election_s) | {"wait_policy": WaitPolicy(outage_s, 0, strict=True)}
+        return self._waiting.elect(claim, True, _CLAIM_S, is_owed=False, **options)
 
     def set_if_absent(
         self,

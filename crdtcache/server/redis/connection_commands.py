@@ -217,6 +217,8 @@ def watch(client: Client, args: list[bytes]) -> bytes:
     """Lets the next transaction do nothing if one of the keys has changed until then."""
     if client.queue is not None:
         raise CommandError("ERR WATCH inside MULTI is not allowed")
+    if client.keyspace.region.has_rivals():
+        raise CommandError("ERR WATCH would miss the writes of this node's peers: take a lock instead, as by SET NX PX")
     for name in args[1:]:
         client.watched.setdefault((client.database, name), client.keyspace.version(name))
     return OK

@@ -195,10 +195,23 @@ def getset(client: Client, args: list[bytes]) -> bytes:
 @command("getdel", 2, "write fast", ONE_KEY, since="6.2.0")
 def getdel(client: Client, args: list[bytes]) -> bytes:
     """Returns the value of a key, and deletes the key."""
+    keyspace = client.keyspace
+    has_rivals = keyspace.region.has_rivals()
+    if has_rivals and client.atomic:
+        raise CommandError("ERR on a node with peers, GETDEL elects one winner: send it outside MULTI and scripts")
     old = get(client, args)
-    if old is not client.null:
-        client.keyspace.delete(args[1])
-    return old
+    if old is client.null:
+        return old
+    if not has_rivals:
+        keyspace.delete(args[1])
+        return old
+    pop = keyspace.popping(args[1])
+
+    async def reply() -> bytes:
+        value = await pop()
+        return client.null if value is None else bulk(value)
+
+    return client.wait(reply)
 
 
 @command("getex", -2, "write fast", ONE_KEY, since="6.2.0")
