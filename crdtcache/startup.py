@@ -120,7 +120,7 @@ class _SharedNode:
         try:
             self._wait()
         except JoinRefused as refusal:  # the caller is a lookup or a write, which a cache should not fail
-            text = "this process serves from a cache of its own, and its writes and deletes reach no other: %s"
+            text = "this process is outside its cluster, so its lookups miss, and its deletes and sessions fail: %s"
             _log.error(text, refusal)
 
     def _wait(self, waited_s: float = 0.0) -> None:

@@ -25,7 +25,7 @@ def status_of(
 ) -> dict[str, Any]:
     """The whole status. Numbers of 64 bits are hex digits, because JSON readers may round them."""
     state.refuse_interrupt("status()")
-    state.use()
+    lifecycle.start_if_asked()
     driver, replica, host = lifecycle.driver, roles.replica, roles.replica_status()
     settings, current, clock = roles.settings.shown(), conditions.current(), state.backend.correction
     peers, digest, stats = state.cluster.peers(fresh=True), state.cluster.digest(), stats_now()

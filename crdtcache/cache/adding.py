@@ -62,7 +62,7 @@ class Adder:
     def needs_election(self) -> bool:
         """Whether such a call must ask the region. One in a finalizer cannot, and is postponed as any write.
 
-        A node that was never started is a cache of this process alone, which a program may fill before the start.
+        A node with `thread=False` cannot start by itself. A program may fill it before the start.
         """
         return self._waiting.has_rivals() and not self._state.interrupts() and self._waiting.has_begun()
 
@@ -117,7 +117,8 @@ class Adder:
         if not self._state.can_wait():
             refuse_loop("pop(), which waits for the region,", "await node.apop(...)")
         outage_s = TIMEOUTS.answer_s if event_loop() is None else TIMEOUTS.successor_s
-        options = self._options(TIMEOUTS.election_s) | {"wait_policy": WaitPolicy(outage_s, 0, strict=True)}
+        options = self._options(TIMEOUTS.election_s)
+        options.update(wait_policy=WaitPolicy(outage_s, 0, strict=True))
         return self._waiting.elect(claim, True, _CLAIM_S, is_owed=False, **options)
 
     def set_if_absent(

@@ -51,6 +51,13 @@ class Outsider:
         seeks_peers = bool(self._roles.settings.peers) or self._roles.may_follow
         return seeks_peers or self._state.remote.exists or bool(self._state.cluster.peers(fresh=False))
 
+    def _refusal(self) -> str:
+        return self._run.refusal and self._roles.refusal()
+
+    def is_outside(self) -> bool:
+        """Whether the node is closed or refused, so that it hears of no change of its cluster."""
+        return self.has_left() or bool(self._refusal())
+
     def check(self) -> None:
         """Raise `StateError` if a change of this node can reach nobody."""
         if self._production:
@@ -59,9 +66,8 @@ class Outsider:
                 "and this process lacks its CRDTCACHE_URL. For a cache of its own, use crdtcache:///NAME or listen=None"
             )
         if self.has_left():
-            self._state.use_after_close.note()
             raise StateError("this change would reach nobody: the node is closed; call start() to join again")
-        if self._run.refusal and (refusal := self._roles.refusal()):
+        if refusal := self._refusal():
             raise StateError(f"this change would reach nobody: {refusal}")
 
     def begin(self) -> None:
@@ -87,16 +93,13 @@ class Outsider:
 
     def _check_at_exit(self) -> None:
         driver = self._run.driver
-        self.fail_if_lost(self._first_unsent if driver is None else driver.first_unsent)
-
-    def fail_if_lost(self, first_unsent: int) -> None:
-        """Let the process fail if a change is among the writes from the stamp `first_unsent` on; 0 stands for none."""
-        if self._has_lost_changes(first_unsent):
+        if self._has_lost_changes(self._first_unsent if driver is None else driver.first_unsent):
             has_met_peers = bool(self._state.cluster.peers(fresh=False))
             _log.error("%s", _LOST if has_met_peers else f"{_LOST}. {_FIRST_DEPLOY}")
             fail_at_exit()
 
     def _has_lost_changes(self, first_unsent: int) -> bool:
+        """Whether a change is among the writes from the stamp `first_unsent` on; 0 stands for none."""
         if not 0 < first_unsent <= self._state.gate.last_change:
             return False
         is_tested = self._roles.settings.clock is not None or runs_tests()  # tests cut nodes off on purpose

@@ -129,12 +129,12 @@ def test_a_program_without_it_does_not_load_it():
 def test_neither_import_nor_constructor_loads_trio_or_asyncio():
     code = (
         "import sys, crdtcache\n"
-        "node = crdtcache.Node(['10.0.0.1']); node['a'] = 1; len(node)\n"
+        "node = crdtcache.Node(['127.0.0.1:1'], thread=False); node['a'] = 1; len(node)\n"
         "node.cached(lambda x: x)(1); repr(node)\n"
         "print([name for name in ('trio', 'asyncio') if name in sys.modules])"
     )
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=False)
-    assert (done.returncode, done.stdout.strip()) == (120, "[]")  # the node was never started, so nobody got its write
+    assert (done.returncode, done.stdout.strip()) == (0, "[]")
 
 
 def test_the_module_runs_too_and_loads_no_trio_for_it():

@@ -1,8 +1,7 @@
 """The state that all calls of a node share.
 
 `node_state` has the one way to change it, under the `node_lock`. `hot_keys` samples the lookups, and `lost_values`
-remembers the evicted values that nobody has. `missing_start` and `use_after_close` warn of a node that is used while it
-does not run.
+remembers the evicted values that nobody has.
 
 Every write passes the `write_gate`. That charges the `write_window`, which paces a bulk job, and notes the write in the
 `write_ledger`, which knows the web responses that must wait for it.

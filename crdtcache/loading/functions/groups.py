@@ -13,7 +13,6 @@ def clear(loader: FunctionLoader, transactions: tuple[Transaction, ...]) -> None
     # Only for a rolling upgrade with 0.14.0, which serves a value of `set` unless this tag has a newer entry.
     cache.invalidations.tag_versions_now(cache.converter.tag_keys([names.of_last_clear]), lasting_ms=None)
     end_groups(loader, [names.of_function, names.of_last_clear], transactions, keep_stale=False)
-    cache.scans.warn_if_private()
 
 
 def end_groups(

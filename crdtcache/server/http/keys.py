@@ -42,7 +42,7 @@ _TIME_TO_LIVE: Final = re.compile(r"(?<![\w-])max-age\s*=\s*\"?(\d{1,15})(?![\w.
 _PATH: Final = "/keys/"
 _METHODS: Final = ("GET", "HEAD", "PUT", "DELETE")
 _FILLING_S: Final = 10.0  # how long a request waits for a node that is being filled, as `fetch` does
-_DISABLED: Final = "this process has disabled its cache for now\n"
+_DISABLED: Final = "this node is refused by its peers, or has disabled its cache\n"
 
 
 class _Proposed(Response):  # type: ignore[misc,unused-ignore]

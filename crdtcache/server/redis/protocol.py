@@ -51,7 +51,7 @@ OK: Final = b"+OK\r\n"
 EMPTY: Final = b"*0\r\n"
 ZERO: Final = b":0\r\n"
 ONE: Final = b":1\r\n"
-DISABLED: Final = b"-ERR this process has disabled its cache for now\r\n"
+DISABLED: Final = b"-ERR this node is refused by its peers, or has disabled its cache\r\n"
 LOADING: Final = "LOADING this node is being filled by its peers; try again"
 NOTHING: Final = {2: b"$-1\r\n", 3: b"_\r\n"}
 """The reply for a missing value, by version of the protocol."""
