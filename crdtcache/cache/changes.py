@@ -54,9 +54,13 @@ class Changes:
         """As `now`, with the latest invalidation that this process has heard of."""
         return Moment(self._state.wall_ms(), self._state.backend.clock.last, self.heard(ANY), began)
 
-    def ago(self, age_ms: int) -> Moment:
-        """A past moment, of which only the time is known."""
-        return Moment(self._state.wall_ms() - age_ms)
+    def known_stamps(self) -> tuple[int, int]:
+        """The `last_stamp` and the `heard` of this moment. It reads no clock, which may be that of a simulated host."""
+        return self._state.backend.clock.last, self.heard(ANY)
+
+    def ago(self, age_ms: int, last_stamp: int = 0, heard: int | None = None) -> Moment:
+        """A past moment, with the `known_stamps` of that time if they were noted."""
+        return Moment(self._state.wall_ms() - age_ms, last_stamp, heard)
 
     def heard(self, key: Key) -> int:
         """The time of the latest change of `key` that this process knows without asking, or 0. It takes no lock."""

@@ -11,10 +11,10 @@ from crdtcache.process.wait import now
 class Moments(Protocol):
     """The clock of a node (`cache.changes`)."""
 
-    def now_in_request(self) -> Moment:
-        """This moment."""
+    def known_stamps(self) -> tuple[int, int]:
+        """The `last_stamp` and the `heard` of this moment."""
 
-    def ago(self, age_ms: int) -> Moment:
+    def ago(self, age_ms: int, last_stamp: int, heard: int) -> Moment:
         """A past moment."""
 
 
@@ -29,16 +29,15 @@ def note_starts_for(clock: Moments) -> None:
 class RequestStart:
     """The moment at which the cache first saw a request."""
 
-    __slots__ = ("_began_s", "_moments")
+    __slots__ = ("_began_s", "_stamps")
 
     def __init__(self) -> None:
         self._began_s = now()
-        self._moments: dict[weakref.ref[Moments], Moment] = {}
+        self._stamps: dict[weakref.ref[Moments], tuple[int, int]] = {}
         for each in _of_pages.copy():  # unlike `tuple`, it is safe from a garbage collection that drops a node
             if (clock := each()) is not None:
-                self._moments[each] = clock.now_in_request()
+                self._stamps[each] = clock.known_stamps()
 
     def moment_of(self, clock: Moments) -> Moment:
         """That moment in the life of one node. A node that got its first page only later has heard nothing before."""
-        noted = self._moments.get(weakref.ref(clock))
-        return noted or clock.ago(ceil(1_000 * (now() - self._began_s)))._replace(heard=0)
+        return clock.ago(ceil(1_000 * (now() - self._began_s)), *self._stamps.get(weakref.ref(clock), (0, 0)))

@@ -12,8 +12,11 @@ class Clock:
     def __init__(self):
         self.cycle = self
 
-    def now_in_request(self):
-        return Moment(7, 5)
+    def known_stamps(self):
+        return 7, 5
+
+    def ago(self, _age_ms, last_stamp, heard):
+        return Moment(0, last_stamp, heard)
 
 
 @pytest.mark.parametrize("allocations", range(8))
@@ -29,4 +32,4 @@ def test_a_node_may_be_collected_while_a_request_starts(allocations):
         start = RequestStart()
     finally:
         gc.set_threshold(*usual)
-    assert start.moment_of(kept) == Moment(7, 5)
+    assert start.moment_of(kept) == Moment(0, 7, 5)
