@@ -16,8 +16,9 @@ from sqlalchemy.orm import Session
 
 from crdtcache.contrib._sqlalchemy.filters import has_filter, mark_objects_of
 from crdtcache.contrib._sqlalchemy.read_only import lock_refusal
+from crdtcache.contrib._sqlalchemy.reconnecting import leaves_state, reconnect
 from crdtcache.contrib._sqlalchemy.statements import locks_database, omits_lock
-from crdtcache.loading.runs import inside
+from crdtcache.loading.runs import Steps, inside
 from crdtcache.loading.transactions.sql import traits_of
 from crdtcache.loading.transactions.sqlalchemy_hooks import WATCHERS, take_over, transaction_of
 from crdtcache.loading.transactions.tracking import Transaction, note_lock
@@ -35,6 +36,8 @@ class FollowedTransaction(Transaction):
         self._session = watcher.session
         self._watcher = watcher
         self.committed = False
+        #: Whether it may have done something that a new connection would lack, though no write was seen.
+        self.has_state = False
 
     def is_open(self) -> bool:
         return not self.ended and self._session() is not None
@@ -47,6 +50,12 @@ class FollowedTransaction(Transaction):
         session = self._session()
         has_failed_flush = not (self.ended or session is None or session.is_active)
         return has_failed_flush or super().is_broken(error)
+
+    def recover(self) -> Steps:
+        session = self._session()
+        has_something_to_lose = self.is_dirty() or self.has_locked or self.has_state or self.outer
+        if session is not None and not (self.intact or has_something_to_lose):
+            self.intact = yield from reconnect(session)
 
     def rejects(self, value: object) -> bool:
         session = self._session()
@@ -105,6 +114,8 @@ class Watcher:
         if locks and self.transaction is not None:
             self.transaction.has_locked = True
             note_lock()
+        if self.transaction is not None and leaves_state(sql):
+            self.transaction.has_state = True
         if self.transaction is not None and self.transaction.outer:  # or else the connection notes it there
             self.transaction.note(sql)
         if (Watcher.sees_objects or inside.get()) and has_filter(context) and (session := self.session()) is not None:

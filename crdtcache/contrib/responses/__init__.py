@@ -55,8 +55,8 @@ def cached_response(
       count, so with `vary=[]` only visitors without them share an answer.
     - `ignore`: the parameters, headers, cookies and query parameters that do not count, such as "utm_*". A plain
       database session needs no mention. With "Cookie", a page that reads the session is not stored.
-    - `ttl`, `tags`, `stale_ttl`, `stale_on`, `refresh_ahead`, `single_flight`, `version`, `regional`, `source_lag` and
-      `partition_ttl`: as in `Node.cached`. A refresh runs in a request, and never in the background.
+    - `ttl`, `tags`, `stale_ttl`, `stale_on`, `refresh_ahead`, `soft_timeout`, `single_flight`, `version`, `regional`,
+      `source_lag` and `partition_ttl`: as in `Node.cached`. A refresh runs in a request, and never in the background.
 
     Raises `ConfigError` for an invalid option.
     """

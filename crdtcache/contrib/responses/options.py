@@ -26,6 +26,7 @@ class Options(TypedDict, total=False):
     stale_ttl: Seconds
     stale_on: Errors
     refresh_ahead: float | None
+    soft_timeout: Seconds | None
     single_flight: bool
     version: int
     regional: bool

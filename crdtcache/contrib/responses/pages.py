@@ -32,7 +32,7 @@ class Page(NamedTuple):
     #: The inputs that the route has read and that its key leaves out, and their `RequestKey.digest_of_inputs`.
     inputs: Sequence[str] = ()
     inputs_digest: str = ""
-    #: The shortest `partition_ttl` of the cached results that it shows, or 0.
+    #: For how long after `made_s` the `partition_ttl` of each result that it shows accepts that result, or 0.
     partition_ms: int = 0
     #: Whether the cache has made its ETag, because the route has set none.
     has_default_etag: bool = False

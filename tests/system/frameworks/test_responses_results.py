@@ -4,7 +4,7 @@ import contextvars
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 
 import flask
 import httpx
@@ -277,12 +277,72 @@ def test_a_page_with_a_regional_result_must_be_regional(serve, caplog):
     assert "needs regional=True as well" in caplog.text
 
 
-def test_a_page_does_not_stand_in_for_a_result_whose_partition_ttl_applies(monkeypatch):
-    shop = Shop(Node(), {"tea": 1}, partition_ttl=5)
-    web = site_with(shop.read, shop.cache)
+def begin_a_partition(monkeypatch):
+    monkeypatch.setattr("crdtcache.cache.partition_ttl.PartitionTtl._cuts", lambda _: Cuts(("us-1",), ()))
+
+
+@inside_and_before
+def test_in_a_partition_a_page_hits_for_as_long_as_its_result_does(serve, monkeypatch):
+    shop = Shop(Node(clock=(clock := FakeClock())), {"tea": 1}, partition_ttl=5)
+    shop.read()
+    clock.tick(3)
+    web = serve(shop.read, shop.cache, stale_ttl="1h")
+    web.get("/")
+    begin_a_partition(monkeypatch)
+    shop.database["tea"] = 2
+    clock.tick(1)
+    assert shown(web) == (1, HIT)
+    clock.tick(1)
+    assert shown(web) == (2, MISS)
+    web.get("/")
+    clock.tick(4)
+    assert shown(web) == (2, HIT)
+
+
+def test_the_stale_time_of_a_page_does_not_extend_the_partition_ttl_of_its_result(monkeypatch):
+    options = {"stale_ttl": "1h", "stale_on": KeyError}
+    shop = Shop(Node(clock=(clock := FakeClock())), {"tea": 1}, ttl=10, partition_ttl=5, **options)
+    web = site_with(shop.read, shop.cache, **options)
     assert statuses(web) == [MISS, HIT]
-    monkeypatch.setattr("crdtcache.cache.partition_ttl.PartitionTtl.applies", lambda _, limit_ms: bool(limit_ms))
-    assert statuses(web) == [MISS, MISS]
+    begin_a_partition(monkeypatch)
+    shop.database.clear()
+    clock.tick(61)
+    with pytest.raises(KeyError):
+        web.get("/")
+
+
+@pytest.mark.parametrize("stale_ttl", [0, "1h"])
+def test_a_page_outlasts_an_outage_only_if_its_result_does(stale_ttl):
+    options = {"stale_on": (KeyError, ZeroDivisionError)}
+    shop = Shop(Node(clock=(clock := FakeClock())), {"tea": 1}, ttl=10, stale_ttl=stale_ttl, **options)
+    divisors = [1]
+    web = site_with(lambda: [1 // divisors[-1] * shop.price("tea")], shop.cache, stale_ttl="1h", **options)
+    assert statuses(web) == [MISS, HIT]
+    shop.database.clear()
+    clock.tick(11)
+    if stale_ttl:
+        assert shown(web) == (1, MISS)  # from the stale result
+    divisors.append(0)
+    with nullcontext() if stale_ttl else pytest.raises(ZeroDivisionError):
+        assert shown(web) == (1, "crdtcache; fwd=stale")
+
+
+@pytest.mark.parametrize("key", ["price:{item}", None])
+@pytest.mark.parametrize(("price", "refuses", "is_kept"), [(1, False, True), (2, False, False), (1, True, False)])
+def test_a_page_stays_a_fallback_if_a_refresh_confirms_its_result(price, refuses, is_kept, key):
+    shop = Shop(Node(clock=(clock := FakeClock())), {"tea": 1}, key, ttl=10, stale_ttl="1h")
+    routes = [shop.read]
+    web = site_with(lambda: routes[-1](), shop.cache, stale_ttl="1h", stale_on=ZeroDivisionError)  # noqa: PLW0108
+    assert statuses(web) == [MISS, HIT]
+    shop.database["tea"] = price
+    clock.tick(11)
+    shop.read()
+    if refuses:
+        routes.append(lambda: ("no", 403))
+        assert web.get("/").status_code == 403
+    routes.append(lambda: 1 / 0)
+    with nullcontext() if is_kept else pytest.raises(ZeroDivisionError):
+        assert shown(web) == (1, "crdtcache; fwd=stale")
 
 
 def heal_a_partition(monkeypatch):

@@ -1,0 +1,63 @@
+"""Lets a session that has only read go on after a failed statement, so that a stale result can stand in for that.
+
+Decision: only its connections are rolled back and given up, and its next query takes a new one. `Session.rollback`
+would also expire the objects that the request has loaded, which cannot be loaded again in an outage. And inside
+`with session.begin()` it would make each further query fail.
+"""
+
+import functools
+import re
+from typing import Any, Final
+
+from sqlalchemy.util import greenlet_spawn
+
+from crdtcache.loading.runs import running
+from crdtcache.loading.transactions.sql import calls_function
+from crdtcache.process.steps import StepsTo, either
+
+#: A setting may hold the tenant for row-level security. Without a timeout, later queries are only slower to fail.
+_SETTING: Final = re.compile(r"(?:\A|;)\s*SET\b(?!\s+(?:LOCAL\s+)?\w+_timeout\b)|\bset_config\b", re.IGNORECASE)
+_READING_CALL: Final = re.compile(
+    r"\b(?:count|sum|min|max|avg|coalesce|cast|lower|upper|now|any|exists)\(", re.IGNORECASE
+)
+
+
+def leaves_state(sql: str) -> bool:
+    """Whether `sql` changes a setting, or calls a function that may write."""
+    changes_setting, may_write = _effects(sql)
+    runs = running()
+    is_of_cached_function = bool(runs) and runs[-1].is_load and runs[-1].results is None  # which only reads
+    return changes_setting or (may_write and not is_of_cached_function)
+
+
+@functools.lru_cache(maxsize=256)
+def _effects(sql: str) -> tuple[bool, bool]:
+    return _SETTING.search(sql) is not None, calls_function(_READING_CALL.sub("(", sql))
+
+
+def reconnect(session: Any) -> StepsTo[bool]:
+    """Close the connections of the transaction of `session`. Returns whether it can go on with new ones."""
+    if not session.is_active or session.in_nested_transaction():
+        return False
+    held = session.get_transaction()._connections  # noqa: SLF001 - no public call keeps the transaction
+    connections = {connection for connection, *_ in held.values()}
+    if any(map(_checks_conflicts, connections)):
+        return False
+    try:
+        for connection in connections:
+            if connection.dialect.is_async:
+                yield from either(connection.close, functools.partial(greenlet_spawn, connection.close))
+            else:
+                connection.close()
+    except Exception:  # noqa: BLE001 - the caller gets the error of the statement
+        return False
+    held.clear()
+    return True
+
+
+def _checks_conflicts(connection: Any) -> bool:
+    """Whether the database would refuse a later write, if another transaction has changed the rows that were read."""
+    level = connection.get_execution_options().get("isolation_level", connection.default_isolation_level)
+    if connection.dialect.name == "postgresql":
+        return level in ("REPEATABLE READ", "SERIALIZABLE")
+    return level == "SERIALIZABLE" and connection.dialect.name != "sqlite"

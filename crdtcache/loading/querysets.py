@@ -1,0 +1,58 @@
+"""Runs the queries of the Django querysets in a value, before that value is stored.
+
+A queryset would otherwise run its query when it is pickled. By then the run of its function is over, so the query would
+count neither for the time nor for the errors of that run. And Django refuses a query in an event loop.
+"""
+
+import sys
+from collections.abc import Iterable
+from itertools import chain
+from typing import Any, Final
+
+_MOST_LEVELS: Final = 4  # as in a batch whose results are dicts with lists of querysets
+_SEQUENCES: Final = (list, tuple)
+_MAPPINGS: Final = (dict, frozendict)
+
+
+def fetch_rows(value: object) -> None:
+    """Run the queries of the querysets in `value`. Raises the errors of the database."""
+    for queryset in _querysets_in(value):
+        len(queryset)
+
+
+async def afetch_rows(value: object) -> None:
+    """As `fetch_rows`, in an event loop."""
+    for queryset in _querysets_in(value):
+        async for _ in queryset:
+            pass
+
+
+def _querysets_in(value: object) -> list[Any]:
+    """`value` if it is a queryset, and else those in its lists, tuples, dicts and dataclasses."""
+    queryset_class = getattr(sys.modules.get("django.db.models.query"), "QuerySet", None)
+    if queryset_class is None:
+        return []
+    found: list[Any] = []
+    level = [value]
+    for _ in range(_MOST_LEVELS):
+        # Look at each class only once, because a result may have many thousand rows.
+        kinds = set(map(type, level))
+        if querysets := {kind for kind in kinds if issubclass(kind, queryset_class)}:
+            found += [each for each in level if type(each) in querysets]
+        holders = set(filter(_is_holder, kinds))
+        if not holders:
+            break
+        level = [*chain.from_iterable(_members(each) for each in level if type(each) in holders)]
+    return found
+
+
+def _is_holder(kind: type) -> bool:
+    return issubclass(kind, (*_SEQUENCES, *_MAPPINGS)) or hasattr(kind, "__dataclass_fields__")
+
+
+def _members(holder: Any) -> Iterable[object]:
+    if isinstance(holder, _SEQUENCES):
+        return holder
+    if isinstance(holder, _MAPPINGS):
+        return holder.values()
+    return [getattr(holder, name, None) for name in holder.__dataclass_fields__]
