@@ -46,6 +46,22 @@ class InProduction(Shop, unittest.TestCase):
             run("select 1")
             assert (self.price(), self.price.peek()) == (7, 7)
 
+    def test_a_result_that_has_locked_is_not_stored(self):
+        locked = self.cache.cached(key="locked")(lambda: run("select price from one for update"))
+        assert locked() == 7
+        with transaction.atomic():
+            assert locked() == 7
+        assert list(self.cache) == []
+
+    def test_a_row_that_a_procedure_has_written_is_not_stored(self):
+        run("create or replace function reprice(int) returns void as 'update one set price = $1' language sql")
+        with transaction.atomic():
+            with connection.cursor() as cursor:
+                cursor.callproc("reprice", [8])
+            assert self.price() == 8
+            transaction.set_rollback(True)
+        assert self.price() == 7
+
     def test_a_value_is_stored_after_the_commit_and_before_its_callbacks(self):
         seen = []
         with transaction.atomic():

@@ -1,5 +1,6 @@
 """Transactions of a real PostgreSQL, through Django and through SQLAlchemy. CONTENTION_SECONDS=10 runs longer."""
 
+import contextvars
 import json
 import os
 import subprocess
@@ -7,6 +8,7 @@ import sys
 
 import pytest
 
+from crdtcache import Node
 from tests.extras import needed
 
 pytestmark = pytest.mark.slow
@@ -47,3 +49,15 @@ def test_rows_are_lost_if_a_stale_value_hides_each_error(postgres):
 
 def test_the_cases_of_django(postgres):
     subprocess.run([sys.executable, "-m", "tests.system.transactions.django_cases", postgres], check=True, timeout=200)
+
+
+@pytest.mark.parametrize("level", ["AUTOCOMMIT", "READ COMMITTED", "REPEATABLE READ"])
+def test_a_connection_stores_a_changed_key_only_without_a_snapshot(postgres, level):
+    sa, cache = needed("sqlalchemy"), Node()
+    engine = sa.create_engine(f"postgresql+psycopg://postgres@/postgres?host={postgres}", isolation_level=level)
+    with engine.connect() as connection:
+        connection.scalar(sa.select(1))
+        contextvars.Context().run(cache.delete, "row")
+        assert cache.get_or_set("row", lambda: connection.scalar(sa.select(1))) == 1
+        assert ("row" in cache) is (level != "REPEATABLE READ")
+    engine.dispose()
