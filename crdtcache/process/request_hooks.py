@@ -17,7 +17,7 @@ from typing import Any, Final
 from weakref import WeakKeyDictionary
 
 from crdtcache.process import noted_misses, request_scope
-from crdtcache.process.import_hooks import when_imported
+from crdtcache.process.import_hooks import imported, when_imported
 from crdtcache.process.request_scope import Request
 
 #: They drop what a request of Django or Flask has left in the context of its thread, which serves the next one too.
@@ -53,29 +53,27 @@ def _end(opener: object, **_: object) -> None:
 
 
 def _follow_django() -> None:
-    from django.core.signals import request_finished, request_started
+    signals = imported("django.core.signals")
 
     def begin(environ: Request | None = None, scope: Request | None = None, **_: object) -> None:
         _begin(scope if environ is None else environ, "Django")
 
-    request_started.connect(begin, weak=False)
-    request_finished.connect(lambda **_: _end("Django"), weak=False)
+    signals.request_started.connect(begin, weak=False)
+    signals.request_finished.connect(lambda **_: _end("Django"), weak=False)
 
 
 def _follow_flask() -> None:
-    from flask import got_request_exception, request, request_finished, request_started
-
-    request_started.connect(lambda app, **_: _begin(request.environ, app), weak=False)
-    request_finished.connect(_end)
+    flask = imported("flask")
+    flask.request_started.connect(lambda app, **_: _begin(flask.request.environ, app), weak=False)
+    flask.request_finished.connect(_end)
     # The handler of the error may still save the session, so `at_end` waits for `request_finished`.
-    got_request_exception.connect(lambda app, **_: request_scope.end(request_scope.current(), app), weak=False)
+    flask.got_request_exception.connect(lambda app, **_: request_scope.end(request_scope.current(), app), weak=False)
 
 
 def _follow_starlette() -> None:
     """Starlette has no hook outside of an app's middleware, which may use the cache before the request is routed."""
-    from starlette.applications import Starlette
-
-    call = vars(Starlette)["__call__"]
+    kind = imported("starlette.applications").Starlette
+    call = vars(kind)["__call__"]
 
     @functools.wraps(call)
     async def serve(app: object, scope: Request, receive: object, send: object) -> None:
@@ -88,14 +86,13 @@ def _follow_starlette() -> None:
         finally:
             request_scope.end(opened, app)
 
-    Starlette.__call__ = serve
+    kind.__call__ = serve
 
 
 def _follow_celery() -> None:
-    from celery.signals import task_postrun, task_prerun
-
-    task_prerun.connect(_begin_task)
-    task_postrun.connect(_end_task)
+    signals = imported("celery.signals")
+    signals.task_prerun.connect(_begin_task)
+    signals.task_postrun.connect(_end_task)
 
 
 def _begin_task(task: Any = None, **_: object) -> None:

@@ -22,7 +22,7 @@ WATCHERS: Final = "_crdtcache_watchers"
 """An attribute of a connection: the watchers of the sessions that use it. They see each statement first."""
 
 
-class OfConnection(Transaction):
+class ConnectionTransaction(Transaction):
     """The transaction of one `Connection`.
 
     A program may keep a connection that only reads for its whole life, and never commit it. That must not switch the
@@ -32,7 +32,7 @@ class OfConnection(Transaction):
     def __init__(self, connection: Any) -> None:
         super().__init__()
         self._connection = weakref.ref(connection)
-        with suppress(NotImplementedError):  # by the dialect of another package
+        with suppress(NotImplementedError, AttributeError):  # the dialect of another package may not know it
             self.autocommits = connection.dialect.detect_autocommit_setting(connection.connection.dbapi_connection)
 
     def is_open(self) -> bool:
@@ -59,7 +59,7 @@ def transaction_of(connection: Any) -> Transaction | None:
         return transaction
     if connection.get_transaction() is None:
         return None
-    transaction = OfConnection(connection)
+    transaction = ConnectionTransaction(connection)
     transaction.wrote = True  # it has begun before these hooks, or by `begin_twophase`
     setattr(connection, _TRANSACTION, transaction)
     return transaction
@@ -67,7 +67,7 @@ def transaction_of(connection: Any) -> Transaction | None:
 
 def take_over(connection: Any, transaction: Transaction) -> None:
     """Let the `transaction` of a session stand for that of a connection which it has opened, and will close."""
-    if isinstance(own := getattr(connection, _TRANSACTION, None), OfConnection):
+    if isinstance(own := getattr(connection, _TRANSACTION, None), ConnectionTransaction):
         own.end(committed=False)
     setattr(connection, _TRANSACTION, transaction)
 
@@ -78,7 +78,7 @@ def _beginning(begin: Callable[[Any], object]) -> Callable[[Any], object]:
         if connection.get_transaction() is not None:
             return begin(connection)  # which raises
         # It must exist before the call, because a listener for `begin` may send a BEGIN of its own.
-        transaction = OfConnection(connection)
+        transaction = ConnectionTransaction(connection)
         setattr(connection, _TRANSACTION, transaction)
         try:
             begun = begin(connection)
@@ -95,7 +95,7 @@ def _ending(end: Callable[[Any], None], *, commits: bool) -> Callable[[Any], Non
     @functools.wraps(end)
     def ending(root: Any) -> None:
         transaction = getattr(root.connection, _TRANSACTION, None)
-        if not (root.is_active and isinstance(transaction, OfConnection)):
+        if not (root.is_active and isinstance(transaction, ConnectionTransaction)):
             return end(root)
         committed = False
         try:
