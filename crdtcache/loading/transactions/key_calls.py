@@ -69,7 +69,7 @@ class _KeyCalls:
         if version is not None and cache.shows(own, version) and not cache.fill_order.is_counter(own):
             cache.writer.delete(key)
 
-    def _is_spared(self, own: Key, entry: Entry | None) -> bool:
+    def _is_left(self, own: Key, entry: Entry | None) -> bool:
         """Whether `entry` is a lock, a counter, or a value that the transaction itself has stored."""
         if entry is None:
             return False
@@ -79,7 +79,7 @@ class _KeyCalls:
 
     def _repeat_deletes(self) -> None:
         reader = self._cache.reader
-        due = [own for own in reader.prefetched(self.deleted) if not self._is_spared(own, reader.visible(own))]
+        due = [own for own in reader.prefetched(self.deleted) if not self._is_left(own, reader.visible(own))]
         if due:
             self._cache.writer.delete_many([self.deleted[own] for own in due])
 
@@ -88,14 +88,14 @@ class _KeyCalls:
         if not self.clears:
             return
         reader = self._cache.reader
-        spared = {}
+        left = {}
         for own in reader.prefetched(self.written):
             entry = reader.peek_entry(own) if reader.present(own) else None
-            if entry is not None and self._is_spared(own, entry):
-                spared[own] = entry
+            if entry is not None and self._is_left(own, entry):
+                left[own] = entry
         for clear in self.clears.values():
             clear()
-        for own, entry in spared.items():
+        for own, entry in left.items():
             if reader.present(own) is None:
                 self._restore(own, entry)
 
@@ -152,7 +152,7 @@ def clear_and_repeat[T](cache: LoaderApi, scope: Hashable, clear: Callable[[], T
 
 def note_writes(cache: LoaderApi, keys: Iterable[Any], version: Version | None) -> None:
     """The caller has stored the values of `keys`, up to `version`."""
-    if version is None:
+    if version is None or not entered.get():
         return
     for calls in _known_calls(cache):
         for own in filter(calls.may_remove, map(cache.converter.as_key, keys)):

@@ -1,4 +1,4 @@
-"""Makes a method of the backend and its async twin from one body of steps (`process.steps`)."""
+"""Makes a method of the backend and its async version from one body of steps (`process.steps`)."""
 
 from collections.abc import Callable, Coroutine
 from functools import wraps
@@ -19,17 +19,17 @@ def blocking[A: Adapter, **P, T](body: Callable[Concatenate[A, P], StepsTo[T]]) 
     return method
 
 
-def async_twin[A: Adapter, **P, T](
+def async_version[A: Adapter, **P, T](
     method: Callable[Concatenate[A, P], T],
 ) -> Callable[Concatenate[A, P], Coroutine[Any, Any, T]]:
     """The method that carries out the steps of a `blocking` one in an event loop."""
     body: Callable[Concatenate[A, P], StepsTo[T]] = unwrap(method)
 
     @wraps(body)
-    async def twin(self: A, /, *args: P.args, **kwargs: P.kwargs) -> T:
+    async def amethod(self: A, /, *args: P.args, **kwargs: P.kwargs) -> T:
         return await self._arun(body(self, *args, **kwargs))
 
-    twin.__name__ = f"a{body.__name__}"
-    twin.__qualname__ = body.__qualname__.removesuffix(body.__name__) + twin.__name__
-    twin.__doc__ = f"As `{body.__name__}`, in an event loop."
-    return twin
+    amethod.__name__ = f"a{body.__name__}"
+    amethod.__qualname__ = body.__qualname__.removesuffix(body.__name__) + amethod.__name__
+    amethod.__doc__ = f"As `{body.__name__}`, in an event loop."
+    return amethod
