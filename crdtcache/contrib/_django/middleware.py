@@ -68,8 +68,8 @@ class ReadYourWritesMiddleware:
             self._has_views = True
             if hooks := sys.modules.get("crdtcache.contrib.responses.django_hooks"):
                 hooks.HookReads(request)  # this request has entered the handler before that was wrapped
-        if request_scope.RequestScope.notes_results and (scope := request_scope.current()) and scope.results is None:
-            scope.results = {}
+        if request_scope.RequestScope.notes_results and (scope := request_scope.current()) and scope.reads is None:
+            scope.reads = {}
             scope.start = RequestStart()
         environ_or_scope = getattr(request, "environ", None) or getattr(request, "scope", {})
         return Writes(environ_or_scope, self._nodes, WAIT_S)

@@ -26,7 +26,7 @@ def leaves_state(sql: str) -> bool:
     """Whether `sql` changes a setting, or calls a function that may write."""
     changes_setting, may_write = _effects(sql)
     runs = running()
-    is_of_cached_function = bool(runs) and runs[-1].is_load and runs[-1].results is None  # which only reads
+    is_of_cached_function = bool(runs) and runs[-1].is_load and not runs[-1].is_page  # which only reads
     return changes_setting or (may_write and not is_of_cached_function)
 
 

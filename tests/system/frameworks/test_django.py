@@ -65,7 +65,8 @@ def test_only_a_cluster_that_would_meet_another_one_is_moved():
 
 def test_a_decorator_at_import_starts_no_node_and_the_first_call_finds_the_results_of_the_others():
     with Node(listen="127.0.0.1:0") as peer:
-        peer.update({"user:1": "Ada", "taken": 1})
+        peer["taken"] = 1
+        peer.cached(key="user:{number}")(lambda number: "Ada")(1)
         python(f"""
             import os, threading
             from django.conf import settings

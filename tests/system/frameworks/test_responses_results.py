@@ -145,7 +145,7 @@ def test_the_result_of_an_async_dependency_ends_its_page():
 
 @inside_and_before
 @pytest.mark.parametrize("options", [{}, {"stale_ttl": "1h"}, {"refresh_ahead": 0.5, "ttl": 20, "background": False}])
-def test_a_page_ends_when_its_result_expires_or_is_due(serve, options):
+def test_a_page_lasts_no_longer_than_the_ttl_of_its_result(serve, options):
     clock = FakeClock()
     shop = Shop(Node(clock=clock), {"tea": 1}, **{"ttl": 10, **options})
     shop.read()
@@ -155,7 +155,7 @@ def test_a_page_ends_when_its_result_expires_or_is_due(serve, options):
     shop.database["tea"] = 2
     clock.tick(4)
     assert shown(web) == (1, HIT)
-    clock.tick(2)
+    clock.tick(shop.price.rule.ttl - 4)
     assert shown(web) == (2, MISS)
 
 
@@ -232,9 +232,31 @@ def test_a_page_with_a_result_that_is_not_stored_is_not_stored_and_says_so(serve
     assert caplog.text.count(f"that of {shop.price.rule.name} is usually stale or not stored") == 1
 
 
+@anywhere
+def test_a_page_follows_a_flag_and_its_absence(serve):
+    cache = Node()
+    web = serve(lambda: [cache.get("flag", "unset")], cache)
+    for expected in "unset", "on", "off", "unset":
+        cache.delete("flag") if expected == "unset" else cache.set("flag", expected)
+        assert [shown(web), shown(web)] == [(expected, MISS), (expected, HIT)]
+
+
+@inside_and_before
+def test_a_throttle_ends_no_page(serve):
+    cache = Node()
+
+    def throttle():
+        cache.set("seen", [*cache.get("seen", []), 1])
+        cache.incr("requests")
+        return [min(1, cache.get("requests"))]
+
+    assert statuses(serve(throttle, cache)) == [MISS, HIT]
+
+
 @inside_and_before
 def test_a_page_with_too_many_results_is_not_stored(serve, monkeypatch):
-    monkeypatch.setattr(shown_results, "MOST_RESULTS", 3)
+    monkeypatch.setattr(shown_results, "MOST_READS", 2)
+    monkeypatch.setattr("crdtcache.loading.runs.MOST_READS", 2)
     shop = Shop(Node(), dict.fromkeys("abc", 1))
     assert statuses(serve(lambda: [shop.price(item) for item in "abc"], shop.cache)) == [MISS, MISS]
 

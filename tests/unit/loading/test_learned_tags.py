@@ -153,11 +153,11 @@ def test_a_value_that_is_put_in_place_of_a_result_does_not_outlive_its_new_tag(c
     assert page() == "loaded"
 
 
-def test_tags_stay_with_their_node_and_their_run(cache):
+def test_tags_stay_with_their_run_and_a_part_of_another_node_keeps_the_result_out(cache):
     other = Node()
     price = WAYS["cached"](other)
     cache.add_tags("nothing runs")
     cache.cached(key="page")(lambda: price(5))()
-    assert list(cache) == ["page"]
+    assert list(cache) == []
     with pytest.raises(KeyTypeError):
         cache.add_tags(5)

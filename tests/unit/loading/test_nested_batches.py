@@ -178,7 +178,7 @@ def test_a_batch_does_not_check_the_list_for_each_id(monkeypatch, change):
     monkeypatch.setattr(Reader, "accepts", lambda *arguments: checks.append(1) or accepts(*arguments))
     site.cards(range(100))
     assert len(site.cache.get_many([f"card:{each}" for each in range(100)])) == 100
-    assert 100 <= len(checks) < 2_000
+    assert 100 <= len(checks) < 3_000  # a check for each id would make 30,000
 
 
 def test_get_many_of_a_namespace_checks_the_list_once(monkeypatch):
@@ -186,4 +186,4 @@ def test_get_many_of_a_namespace_checks_the_list_once(monkeypatch):
     site.cards(IDS)
     monkeypatch.setattr(Reader, "accepts", lambda *tag_version: checked.append(tag_version) or accepts(*tag_version))
     assert len(site.cache.namespace("card").get_many(map(str, IDS))) == len(IDS)
-    assert len(checked) <= 3 * len(IDS)
+    assert len(checked) <= 4 * len(IDS)

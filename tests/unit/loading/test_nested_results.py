@@ -41,7 +41,7 @@ def test_a_page_expires_with_the_lag_of_its_price(first, tags):
     shop.rows["tea"] = 12
     shop.clock.tick(4)
     getattr(shop, first)()
-    assert (shop.page(), shop.cache.ttl("page")) == ([[12]], 3_600)
+    assert (shop.page(), shop.cache.ttl("page")) == ([[12]], 60)
 
 
 def test_the_end_of_the_lag_reaches_a_page_of_another_node():
@@ -89,15 +89,17 @@ def test_nothing_is_stored_that_shows_a_stale_price():
     assert shop.page() == shop.cache.writes("page")(lambda: [shop.box()])() == [[10]]
     shop.rows["tea"] = 12
     shop.clock.tick(1)
-    assert (shop.page(), shop.cache.ttl("page")) == ([[12]], 3_600)
+    assert (shop.page(), shop.cache.ttl("page")) == ([[12]], 60)
 
 
 def test_a_refresh_in_the_background_refreshes_its_stale_parts():
     shop = Shop(stale_ttl="1d", refresh_ahead=0.8, background=True)
     page = shop.cache.cached(key="page", ttl=100, refresh_ahead=0.8, background=True)(lambda: [shop.price()])
+    shop.price()
+    shop.clock.tick(30)
     page()
     shop.rows["tea"] = 12
-    shop.clock.tick(90)
+    shop.clock.tick(50)
     assert page() == [10]
     eventually(shop.cache._flights.background.is_idle)
     assert page.peek() == [12]

@@ -2,12 +2,14 @@
 
 import asyncio
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
 from itertools import islice
 
 import pytest
 
 from crdtcache import MISSING, Node
 from crdtcache.testing import FakeClock
+from crdtcache.values.tag_envelope import tag_versions_in
 
 
 @pytest.fixture
@@ -189,41 +191,199 @@ def test_a_result_whose_part_has_only_expired_is_still_a_fallback(cache, clock, 
         assert price() == 1.1
 
 
-def test_beyond_the_limit_of_parts_a_result_is_not_stored(cache, monkeypatch):
-    monkeypatch.setattr("crdtcache.loading.misses.parts.MOST_RESULTS", 10)
-
-    @cache.cached(key="square:{n}")
-    def square(n):
-        return n * n
-
+def test_beyond_the_limit_of_lookups_a_result_is_not_stored(cache, monkeypatch):
+    monkeypatch.setattr("crdtcache.loading.runs.MOST_READS", 10)
+    square = cache.cached(key="square:{n}")(lambda n: n * n)
     total = cache.cached(key="total:{n}")(lambda n: sum(map(square, range(n))))
-    fibonacci = cache.cached(key="fibonacci:{n}")(lambda n: n if n < 2 else fibonacci(n - 1) + fibonacci(n - 2))
-    assert (total(10), total(11), fibonacci(30)) == (285, 385, 832_040)
-    assert ["total:10" in cache, "total:11" in cache, "fibonacci:30" in cache] == [True, False, False]
+    assert (total(10), total(11)) == (285, 385)
+    assert ["total:10" in cache, "total:11" in cache] == [True, False]
 
 
-@pytest.mark.parametrize("is_mutual", [False, True])
-def test_a_recursion_beyond_the_limit_runs_once_for_each_key_and_outlives_no_part(cache, monkeypatch, is_mutual):
-    monkeypatch.setattr("crdtcache.loading.misses.parts.MOST_RESULTS", 10)
-    rows = {"first": 1}
-    runs = Counter()
+def test_a_recursion_runs_once_for_each_key_and_outlives_no_part(cache):
+    rows, runs = {"first": 1}, Counter()
 
     @cache.cached(key="paths:{n}")
     def paths(n):
         runs[n] += 1
-        assert runs[n] == 1
-        inner = detour if is_mutual else paths
-        return [n * rows["first"]] if n < 2 else [inner(n - 1).pop() + inner(n - 2).pop()]
+        return n * rows["first"] if n < 2 else paths(n - 1) + paths(n - 2)
 
-    @cache.cached(key="detour:{n}")
-    def detour(n):
-        return paths(n)
-
-    assert paths(30) == [832_040]
+    assert paths(30) == cache["paths:30"] == 832_040
+    assert set(runs.values()) == {1}
     rows["first"] = 2
-    runs.clear()
     cache.delete("paths:1")
-    assert paths(30) == [1_664_080]
+    assert "paths:30" not in list(cache)
+    assert paths(30) == 1_664_080
+
+
+LOOKUPS = {
+    "get": Node.get,
+    "in": Node.__contains__,
+    "peek": Node.peek,
+    "fetch": Node.fetch,
+    "get_many": lambda cache, key: cache.get_many([key]),
+    "namespace": lambda cache, _: cache.namespace("flag").get("sale"),
+}
+
+
+@pytest.mark.parametrize("read", LOOKUPS.values(), ids=LOOKUPS)
+def test_a_plain_value_and_its_absence_are_parts(cache, read):
+    runs = []
+    banner = cache.cached(key="banner")(lambda: runs.append(1) or [read(cache, "flag:sale")])
+    for number, value in enumerate([None, "on", "off", None], 1):
+        cache.delete("flag:sale") if value is None else cache.set("flag:sale", value)
+        assert banner() == banner() == [read(cache, "flag:sale")]
+        assert len(runs) == number
+
+
+def test_a_key_that_the_run_also_writes_passes_on_only_its_tags(cache):
+    @cache.cached(key="header")
+    def header():
+        if cache.get("logo") is None:
+            cache.set("logo", "otter.png", tags=["team"])
+        cache.incr("renders")
+        return cache.get("renders")
+
+    header()
+    cache.delete("logo")
+    cache.incr("renders")
+    assert header() == 1
+    cache.invalidate_tags("team")
+    assert header() == 3
+
+
+def test_a_lookup_in_another_node_keeps_the_result_out(cache, caplog):
+    other = Node(listen=None)
+    assert cache.cached(key="banner")(lambda: other.get("flag", "unset"))() == "unset"
+    assert "banner" not in cache
+    assert "another node" in caplog.text
+
+
+def test_a_job_of_a_thread_pool_belongs_to_the_run_that_has_submitted_it(cache):
+    with ThreadPoolExecutor(1) as pool:
+        banner = cache.cached(key="banner")(lambda: pool.submit(cache.get, "flag").result())
+        banner()
+        pool.submit(cache.get, "other").result()
+    cache["other"] = 1
+    assert "banner" in cache
+    cache["flag"] = "on"
+    assert "banner" not in cache
+
+
+def test_a_greenlet_belongs_to_the_run_that_has_spawned_it(cache):
+    gevent = pytest.importorskip("gevent")
+    banner = cache.cached(key="banner")(lambda: gevent.spawn(cache.get, "flag").get())
+    assert banner() is cache["banner"] is None
+    cache["flag"] = "on"
+    assert banner() == "on"
+
+
+class Menu:
+    """A home page shows a menu of `count` rows. All TTLs are an hour."""
+
+    def __init__(self, cache, count):
+        self.dishes, self.runs = dict.fromkeys(range(count), 1), Counter()
+        self.row = cache.cached(key="row:{number}")(lambda number: self.dishes[number])
+        self.menu = cache.cached(key="menu")(lambda: self.runs.update(["menu"]) or sum(map(self.row, self.dishes)))
+        self.home = cache.cached(key="home:{user}")(lambda user: self.runs.update(["home"]) or self.menu())
+
+
+@pytest.mark.parametrize("count", [1, 20])
+@pytest.mark.parametrize("ending", ["invalidate", "cache_clear", "delete", "put"])
+@pytest.mark.parametrize("is_reloaded", [False, True])
+def test_a_part_that_expires_ends_nothing_but_its_later_removal_does(cache, clock, count, ending, is_reloaded):
+    site = Menu(cache, count)
+    site.dishes[42] = 1
+    site.menu()
+    clock.tick("50m")
+    site.home(1)
+    clock.tick("20m")
+    cache.check_expiry()
+    if is_reloaded:
+        site.row(42)
+    assert (site.home(1), site.runs["home"], "home:1" in list(cache)) == (count + 1, 1, True)
+    site.dishes[42] = 2
+    ENDINGS[ending](cache, site.row)
+    clock.tick("10m")
+    cache.check_expiry()
+    assert site.home.peek(1) is MISSING
+
+
+def test_an_invalidation_counts_even_if_the_part_is_loaded_again_with_an_equal_value(cache, clock):
+    site = Menu(cache, 1)
+    site.home(1)
+    clock.tick(5)
+    site.row.invalidate(0)
+    site.row(0)
+    assert site.home.peek(1) is MISSING
+
+
+def test_an_evicted_part_ends_nothing(cache, clock):
+    site = Menu(cache, 1)
+    site.home(1)
+    clock.tick(5)
+    cache.evict("row:0")
+    assert site.home.peek(1) == site.row(0) == site.home.peek(1) == 1
+
+
+def test_a_result_lasts_no_longer_than_the_ttl_of_its_part(cache, clock):
+    rate = cache.cached(key="rate", ttl=60, stale_ttl=600)(lambda: 1.1)
+    rate()
+    clock.tick(50)
+    cache.cached(key="offer", ttl=None)(lambda: [rate()])()
+    assert cache.ttl("offer") == 60
+
+
+def test_a_result_runs_twice_in_a_ttl_at_most_if_its_replica_cannot_rule_out_a_delete(cache, clock, monkeypatch):
+    monkeypatch.setattr("crdtcache.cache.reading.Reader._latest", lambda *_: 0)
+    site = Menu(cache, 20)
+    for number in site.dishes:
+        site.row(number)
+        clock.tick(170)
+    site.menu()
+    for _ in range(60):
+        clock.tick(59)
+        cache.check_expiry()
+        site.menu()
+    assert site.runs["menu"] <= 1 + 2
+
+
+def test_a_result_copies_no_parts_of_its_parts(cache):
+    site = Menu(cache, 100)
+    site.home(0)
+    assert len(cache._assembly.reader.peek_entry("home:0")[-1]) < 400
+    site.dishes[7] = 2
+    site.row.invalidate(7)
+    assert site.home(0) == 101
+
+
+def test_the_lists_of_a_chain_last_as_long_as_its_last_link(cache, clock):
+    runs = []
+    balance = cache.cached(key="balance:{day}")(lambda day: runs.append(day) or (day and balance(day - 1) + 1))
+    for day in range(40):
+        balance(day)
+        clock.tick("20m")
+    assert runs == [*range(40)]
+
+
+def test_the_tag_of_a_call_ends_soon_after_its_result_but_a_slow_run_renews_it(cache, clock):
+    report = cache.cached(ttl=10)(lambda: [clock.tick("20m")][1:])
+    report()
+    assert report.peek() == []
+    [_, (tag, _, _)] = tag_versions_in(cache._assembly.reader.peek_entry(report.key()))
+    assert cache.ttl(tag) <= 180
+
+
+@pytest.mark.parametrize("revoke", [lambda roles: roles.delete("42"), lambda roles: roles.clear()])
+def test_a_result_is_no_fallback_after_the_removal_of_a_part(cache, revoke):
+    rows, roles = {"42": "admin"}, cache.namespace("role")
+    role = cache.cached(key="may", ttl=60, stale_ttl=600, stale_on=KeyError)(
+        lambda: roles.get_or_set("42", lambda: rows["42"])
+    )
+    role()
+    revoke(roles)
+    rows.clear()
+    with pytest.raises(KeyError):
+        role()
 
 
 def test_a_part_that_was_not_stored_says_nothing_of_the_tags_that_its_function_adds(cache):

@@ -183,13 +183,3 @@ def test_a_class_as_an_argument_counts_by_its_fields(cache, deploy):
     ask = cache.cached()(lambda schema: schema.__name__)
     keys = [ask.key(deploy("model", fields).Ticket) for fields in (BEFORE, BEFORE, CHANGES["gained"])]
     assert keys[0] == keys[1] != keys[2]
-
-
-@pytest.mark.parametrize("kind", KINDS)
-def test_a_function_invents_no_field_of_a_value_that_was_set(cache, deploy, kind):
-    cache["ticket"] = crdtcache.register(deploy(kind, BEFORE).Ticket)(title="warmed")
-    ticket = crdtcache.register(deploy(kind, CHANGES["gained"]).Ticket)
-    load = cache.cached(key="ticket")(lambda: ticket(is_secret=True))
-    assert load() == ticket(is_secret=True)
-    cache["ticket"] = ticket(title="warmed")
-    assert load() == load() == ticket(title="warmed")

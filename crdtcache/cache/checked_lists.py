@@ -1,0 +1,114 @@
+"""Checks the lists of tag versions that results share (`loading.misses.shared_tag_versions`), fast enough for a hit.
+
+A list may have thousands of tag versions, and further lists. Python checks each once, and notes the exact entries that
+it has found valid. From then on the C code compares those. A replica skips even that while none of its entries changes.
+"""
+
+from collections.abc import Callable, Iterable, Iterator
+from operator import itemgetter
+from typing import Final, NamedTuple, Protocol
+
+from crdtcache.cache.special_tag_versions import NO_LIST, is_shared, list_key, listed_in
+from crdtcache.cache.state.node_state import NodeState
+from crdtcache.core.entry import ORIGIN, STAMP, Entry, Key, Value
+from crdtcache.values.tag_envelope import TagVersion, TagVersions, wrap
+
+_MOST_BYTES: Final = 16 << 20
+_VERSION_BYTES: Final = 200  # of a tag version as Python objects
+
+
+class _TagReader(Protocol):
+    def find(self, key: object) -> Entry | None: ...
+    def tag_here(self, key: Key, wall_ms: int) -> Entry | None: ...
+    def accepts(self, tag: Key, stamp: int, origin: int) -> bool: ...
+    def prefetched[T](self, keys: Iterable[T], stored: Callable[[T], object]) -> Iterable[T]: ...
+
+
+class _Sorted(NamedTuple):
+    """The tag versions of one list, by how they are checked."""
+
+    #: An envelope with the versions of the entries that were valid, for the C code. None if there are none.
+    exact: Value
+    #: Those that only Python can check, such as a part that has expired.
+    others: TagVersions
+    lists: TagVersions
+
+
+def is_local(state: NodeState, shared: TagVersion, has_entry: Callable[[Key], object]) -> bool:
+    """Whether a follower can certainly check the list of `shared` without asking. `has_entry` tells that of one key."""
+    waiting, seen = [shared], {shared}
+    while waiting:
+        each = waiting.pop()
+        found = state.sorted_lists.get(each)
+        if found is None or not _shows(state, found):
+            return False
+        if not all(map(has_entry, [list_key(each), *map(itemgetter(0), found.others)])):
+            return False
+        waiting += {*found.lists} - seen
+        seen.update(found.lists)
+    return True
+
+
+def _shows(state: NodeState, found: _Sorted) -> bool:
+    return found.exact is None or (state.fast_path is not None and state.fast_path.shows_tags(found.exact))
+
+
+class CheckedLists:
+    """Remembers how to check the lists that one node has met. It takes no lock: a race only repeats some work."""
+
+    def __init__(self, state: NodeState, reader: _TagReader) -> None:
+        self._state = state
+        self._reader = reader
+        self._sorted: dict[TagVersion, _Sorted] = state.sorted_lists
+        self._bytes = 0
+        #: A revision of the replica, and the lists that are valid in it.
+        self._valid: tuple[object, set[TagVersion]] = (None, set())
+
+    def outdated(self, shared: TagVersion) -> Iterator[TagVersion]:
+        """The invalid tag versions in the list of `shared` and in those below it; `NO_LIST` for a list that is lost."""
+        revision = self._revision()
+        known_at, valid = self._valid
+        if revision is None or revision != known_at:
+            valid = set()
+            self._valid = revision, valid
+        if shared in valid:
+            return
+        waiting, seen, is_valid = [shared], {shared}, True
+        while waiting:
+            found = self._sorted_of(waiting.pop())
+            for each in self._reader.prefetched(found.others, itemgetter(0)):
+                if each == NO_LIST or not self._reader.accepts(*each):
+                    is_valid = False
+                    yield each
+            waiting += [each for each in found.lists if each not in seen and each not in valid]
+            seen.update(found.lists)
+        if is_valid:
+            valid |= seen
+
+    def _revision(self) -> object:
+        state = self._state
+        with state.lock:
+            return None if state.replica is None else state.replica.operations.revision()
+
+    def _sorted_of(self, shared: TagVersion) -> _Sorted:
+        fast_path, wall_ms = self._state.fast_path, self._state.wall_ms()
+        found = self._sorted.get(shared)
+        is_here = self._reader.tag_here(list_key(shared), wall_ms) is not None
+        if found is not None and is_here and _shows(self._state, found):
+            return found
+        listed = listed_in(self._reader.find(list_key(shared)))
+        if not listed:
+            return _Sorted(None, (NO_LIST,), ())
+        exact, others = [], []
+        for each in self._reader.prefetched([each for each in listed if not is_shared(each)], itemgetter(0)):
+            entry = None if fast_path is None else self._reader.tag_here(each[0], wall_ms)
+            if entry is not None and entry[STAMP] and self._reader.accepts(*each):
+                exact.append((each[0], entry[STAMP], entry[ORIGIN]))
+            else:
+                others.append(each)
+        self._bytes += _VERSION_BYTES * len(listed)
+        if self._bytes > _MOST_BYTES:
+            self._sorted.clear()
+            self._bytes = 0
+        found = self._sorted[shared] = _Sorted(wrap(None, (*exact,)), (*others,), (*filter(is_shared, listed),))
+        return found

@@ -1,0 +1,63 @@
+"""Tells whether a part, a key that a result was made from, has changed. An expiry, eviction or reload is no change.
+
+A result records each part in the form of a tag version (`tags`):
+
+    the run has found   the result records              which is valid while
+    no value            key, 0, 1                       the key has no value
+    a loaded value      key, `as_of`, hash of value     the key has that load, or a later load of an equal value
+    any other value     key, stamp, origin              the key has that version
+
+A part whose entry is gone stays valid while that entry is the latest change that its replica knows of the key. A
+replica keeps only an upper bound for forgotten changes (`core.map.load_order`), so a busy or new one may be unable to
+tell. The result then ends, because a delete may have been forgotten.
+
+Decision: a reload must give an equal value. The entry of a load does not show whether it has followed a delete. The
+tag of the part's call, which the result has too, shows each invalidation.
+"""
+
+from collections.abc import Callable
+from typing import Final
+
+from crdtcache.core.entry import AS_OF, LIVE, ORIGIN, STAMP, STATE, VALUE, Entry, Key, is_tagged, value_hash
+from crdtcache.core.map.internal_keys import is_tag
+from crdtcache.core.order import Write, just_after, kind_of_write, without_kind
+from crdtcache.values.tag_envelope import TagVersion, tag_versions_in, unwrap
+
+_ABSENT: Final = 1  # a guard hides its value behind a tag version with 0
+_EIGHT_BYTES: Final = 1 << 63  # the C code reads only numbers of this size
+
+
+def part_version(key: Key, entry: Entry | None) -> TagVersion:
+    """What a result records of `key`, if its run has found the value in `entry`."""
+    if entry is None:
+        return key, 0, _ABSENT
+    if _is_loaded(entry):
+        return key, entry[AS_OF], _hash_of(entry)
+    return key, entry[STAMP], entry[ORIGIN]
+
+
+def is_unchanged(part: TagVersion, entry: Entry | None, latest: Callable[[Key], int]) -> bool:
+    """Whether `part` is valid although `entry`, the visible one of its key, lacks its exact version.
+
+    `latest` is `Backend.latest`.
+    """
+    key, time, digest = part
+    if is_tag(key):
+        return False
+    if not time:
+        return entry is None and digest == _ABSENT
+    if entry is None:
+        return 0 < latest(key) == without_kind(time)
+    if time != just_after(time):  # it is a stamp, so the part was not loaded
+        return False
+    return entry[AS_OF] == time or (_is_loaded(entry) and _hash_of(entry) == digest)
+
+
+def _is_loaded(entry: Entry) -> bool:
+    return entry[STATE] == LIVE and entry[AS_OF] == just_after(entry[AS_OF]) and kind_of_write(entry) is Write.LOAD
+
+
+def _hash_of(entry: Entry) -> int:
+    """The hash of a value without its tag versions, which a reload may change."""
+    value = entry[VALUE]
+    return value_hash(unwrap(value)[0] if is_tagged(value) and tag_versions_in(entry) else value)[0] | _EIGHT_BYTES
