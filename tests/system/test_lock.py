@@ -11,7 +11,7 @@ from contextlib import ExitStack, closing, suppress
 import pytest
 import trio
 
-from crdtcache import ConfigError, LockError, LockNotOwnedError, Node, WouldBlock
+from crdtcache import ConfigError, LockError, LockNotOwnedError, Node, StateError, WouldBlock
 from crdtcache.process.clocks import SystemClock
 from crdtcache.testing import FakeClock
 from tests.waiting import LIMIT_S, eventually
@@ -133,9 +133,12 @@ def test_a_plain_with_is_refused_in_an_event_loop():
 def test_a_closed_node_grants_no_held_lock_and_no_used_code(nodes, role):
     with Node([nodes[0].status()["address"]], **role) as closed:
         assert closed.wait_ready(LIMIT_S)
-    assert nodes[0].add(code := f"code {role}", True, "1h", confirm="region", timeout=LIMIT_S)
-    assert not closed.add(code, True, "1h", confirm="region")
-    assert not asyncio.run(closed.aadd(code, True, "1h", confirm="region"))
+    code = f"code {role}"
+    assert nodes[0].add(code, True, "1h", confirm="region", timeout=LIMIT_S)
+    with pytest.raises(StateError, match="is closed"):
+        closed.add(code, True, "1h", confirm="region")
+    with pytest.raises(StateError, match="is closed"):
+        asyncio.run(closed.aadd(code, True, "1h", confirm="region"))
     with nodes[0].lock("held"), pytest.raises(LockError, match="is closed"), closed.lock("held"):
         pass
     with closed.start(), closed.lock("held", timeout=LIMIT_S) as held:
@@ -176,12 +179,10 @@ def test_a_node_with_peers_starts_at_its_first_election(nodes, role, claim):
         assert late.running
 
 
-def test_neither_a_node_without_peers_nor_a_plain_add_starts():
+def test_a_node_without_peers_does_not_start():
     alone = Node()
-    with_peers = Node(["127.0.0.1:1"])
     assert enters(alone, "a")
-    assert with_peers.add("a", 1)
-    assert (alone.running, with_peers.running) == (False, False)
+    assert not alone.running
 
 
 def test_a_node_that_cannot_start_grants_nothing():

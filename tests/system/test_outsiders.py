@@ -6,7 +6,8 @@ import sys
 
 import pytest
 
-from crdtcache import JoinRefused, Node, StateError
+from crdtcache import JoinRefused, NoAnswer, Node, StateError
+from crdtcache.contrib.sessions import Sessions
 from crdtcache.testing import LocalCluster
 from tests.ports import free_port
 from tests.waiting import eventually
@@ -20,8 +21,12 @@ REMOVALS = {
 }
 
 
-def assert_only_removals_raise(cache, reason):
-    for remove in REMOVALS.values():
+def assert_is_outside(cache, reason):
+    cache["role"] = "admin"
+    assert cache.get("role") is None
+    with pytest.raises(NoAnswer, match=reason):
+        Sessions(cache).get("token")
+    for remove in (*REMOVALS.values(), lambda cache: cache.add("code", True)):
         with pytest.raises(StateError, match=reason):
             remove(cache)
     assert cache.cached(key="double:{number}")(lambda number: 2 * number)(4) == 8
@@ -35,7 +40,7 @@ def job(code, **variables):
 def test_a_closed_node_removes_nothing_until_it_has_joined_again():
     with LocalCluster(2) as (cache, _):
         cache.close()
-        assert_only_removals_raise(cache, "closed")
+        assert_is_outside(cache, "closed")
         assert not cache.start().delete("a")
 
 
@@ -46,14 +51,16 @@ def test_a_closed_node_without_peers_goes_on():
 
 
 @pytest.mark.parametrize("role", [{"listen": None}, {"follow": True}])
-def test_a_refused_node_removes_nothing(role):
+def test_a_refused_node_serves_and_removes_nothing(role):
     with (
         Node(cluster="shop", listen="127.0.0.1:0") as shop,
         Node([shop.status()["address"]], cluster="blog", close_timeout=1, **role) as blog,
     ):
         with pytest.raises(JoinRefused):
             blog.wait_ready(60)
-        assert_only_removals_raise(blog, "another cluster")
+        assert_is_outside(blog, "another cluster")
+        with pytest.raises(StateError, match="another cluster"), blog.lock("report"):
+            pass
 
 
 @pytest.mark.parametrize("role", [{"listen": None}, {"follow": True}])
@@ -94,7 +101,7 @@ def test_the_status_tells_whether_changes_have_reached_nobody(role, code, status
 
 
 @pytest.mark.slow
-def test_a_disk_has_the_changes_and_a_node_that_was_never_started_has_not(tmp_path):
+def test_a_disk_has_the_changes_that_no_peer_has_got(tmp_path):
     peers = [f"127.0.0.1:{free_port()}"]
     assert job(f"Node({peers}, listen=None, path='{tmp_path}').start().delete('a')").returncode == 0
     assert job(f"Node({peers}, listen=None).delete('a')").returncode == 120

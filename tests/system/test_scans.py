@@ -105,16 +105,6 @@ def test_without_a_member_a_scan_ends_what_it_knows_and_raises(follow):
         assert not served(job, 2)
 
 
-@pytest.mark.parametrize("options", [{}, {"follow": True}, {"thread": False}])
-def test_a_node_that_was_never_started_clears_its_own_copy_and_warns(options, caplog):
-    node = Node(["127.0.0.1:1"], listen=None, **options)
-    node["price:eu:1"] = 1
-    prices(node).cache_clear()
-    assert "never started" in caplog.text
-    assert not served(node, 2)
-    assert node.status()["state"] == "new"
-
-
 @pytest.mark.parametrize("follow", [False, True])
 def test_a_refused_node_does_not_wait_for_keys(service, follow, monkeypatch):
     monkeypatch.setattr(TIMEOUTS, "scan_join_s", 3_600)

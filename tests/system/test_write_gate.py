@@ -167,7 +167,7 @@ def test_each_method_of_a_node_is_tried_or_known_not_to_write():
     controls = """close disabled from_env from_url on repair start wait_handled wait_ready wait_replicated wait_seen
         watch web_app aclose ahandled aready arepair areplicated aseen afetch"""
     # These only call the methods in `WRITES`, at once or later.
-    wrappers = """aadd adelete aget_or_set aincr ainvalidate_tags aset atouch add_tags deferred invalidates put
+    wrappers = """aadd adelete aget_or_set aincr ainvalidate_tags apop aset atouch add_tags deferred invalidates put
         remove writes"""
     known = {*reads.split(), *controls.split(), *wrappers.split(), *(name.split()[0] for name in WRITES)}
     methods = {name for name in dir(Node) if name[0] != "_" and callable(inspect.getattr_static(Node, name))}

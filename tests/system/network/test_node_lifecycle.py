@@ -326,28 +326,6 @@ def test_what_keeps_it_from_being_ready_is_said_at_once():
         assert "127.0.0.1:1: " in lonely.status()["conditions"][0]
 
 
-@pytest.mark.parametrize(
-    ("use", "told"),
-    [
-        ("load.invalidate(42)", True),
-        ("cache.get('a')", False),
-        ("with cache: load.invalidate(42)", False),
-        ("cache['a'] = 1; os.fork() or os._exit(0)", False),
-    ],
-)
-def test_a_script_that_writes_and_never_starts_is_warned_at_its_end(use, told):
-    script = f"""
-import os
-from crdtcache import Node
-cache = Node(peers=["127.0.0.1:1"], listen="127.0.0.1:0")
-load = cache.cached(ttl=60, key="user:{{user_id}}")(lambda user_id: user_id)
-{use}
-"""
-    ended = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, timeout=30, check=False)
-    assert ended.returncode == (120 if "invalidate" in script.splitlines()[-1] else 0)
-    assert ("never started" in ended.stderr) is told
-
-
 def test_a_service_that_finds_the_port_of_another_one_is_told_to_take_its_own(monkeypatch):
     with make(cluster="a") as first:
         port = int(address(first).rpartition(":")[2])

@@ -82,7 +82,7 @@ TABLE = [
     Row("`refresh`", 1, REPLACES, {_FUNCTIONS: "refresh"}),
     Row("a confirmed `add`", 20, RAISES, {"Node": "add(confirm) aadd(confirm)"}),
     Row("`fetch`", 10, MISSES, {_MAPS: "fetch afetch"}, "returns the default"),
-    Row("`pop`", 10, RAISES, {_MAPS: "pop", "Node": "pop(default)"}),
+    Row("`pop`", 10, RAISES, {_MAPS: "pop apop", "Node": "pop(default)"}),
     Row("`set` with a tag", 10, DELETES, {"Node": "set(tags) aset(tags)"}),
     Row(
         "`len`, `cache_info` and other statistics",

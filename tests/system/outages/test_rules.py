@@ -7,7 +7,7 @@ from functools import partial
 import pytest
 import trio
 
-from crdtcache import CounterError, NoAnswer, Node
+from crdtcache import CounterError, NoAnswer, Node, WouldBlock
 from crdtcache.contrib._shared.probe_answer import UNCONFIRMED
 from crdtcache.contrib.middleware import CrdtCacheASGI, CrdtCacheWSGI
 from crdtcache.followers.protocol.upstream import Upstream
@@ -356,6 +356,8 @@ def test_a_replica_in_its_first_bootstrap_pops_no_key_that_has_not_arrived():
                 with pytest.raises(NoAnswer, match="this call cannot wait"):
                     second.pop("token", None)
                 assert await second.aready(30)
-                assert second.pop("token", None) == "Ada"
+                with pytest.raises(WouldBlock, match="apop"):
+                    second.pop("token", None)
+                assert await second.apop("token", None) == "Ada"
 
     trio.run(main)

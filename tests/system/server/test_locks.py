@@ -111,3 +111,18 @@ def test_a_transaction_and_a_script_stay_atomic_and_do_not_wait():
 def test_another_value_of_the_option_is_refused(wrong):
     with pytest.raises(ConfigError, match=r"\?confirm=region"):
         Node(**wrong)
+
+
+def test_getdel_has_one_winner():
+    with two_nodes() as (cluster, one, two):
+        cluster[0]["token"] = "Ada"
+        eventually(lambda: "token" in cluster[1])
+        assert sorted(race(cluster, (one, two), [b"GETDEL", b"token"]), key=bool) == [None, b"Ada"]
+        assert (one.ask("GET", "token"), two.ask("GET", "token")) == (None, None)
+
+
+def test_a_node_with_peers_refuses_what_would_not_see_their_writes():
+    with two_nodes() as (_, one, _):
+        assert "take a lock" in str(one.ask("WATCH", "balance"))
+        one.ask("MULTI"), one.ask("GETDEL", "token")
+        assert "outside MULTI" in str(one.ask("EXEC"))

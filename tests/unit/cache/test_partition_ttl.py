@@ -209,15 +209,6 @@ def test_a_wrong_option_is_refused(options):
         Node(listen=None).namespace("role", ttl=60, **options)
 
 
-def test_a_node_that_has_left_its_peers_is_cut_off(cluster):
-    eu, us = map(roles_of, cluster)
-    eu["ada"] = "admin"
-    cluster.advance(3)
-    cluster[1].close()
-    eu.delete("ada")
-    assert (us.get("ada"), cluster[1].get("role:ada")) == (None, "admin")
-
-
 def test_old_values_stay_hidden_on_all_nodes_once_a_member_is_forgotten():
     with MemoryCluster(3) as cluster:
         first, second, lost = map(roles_of, cluster)

@@ -145,7 +145,7 @@ def test_an_exception_of_a_signal_handler_loses_no_write_that_returned() -> None
 def test_a_key_that_expired_and_was_written_again_reports_its_deletion() -> None:
     """Until a peer's clock was heard an expired key stayed marked as told; its next delete said nothing."""
     clock = FakeClock()
-    node = Node(peers=["127.0.0.1:1"], listen=None, clock=clock)
+    node = Node(peers=["127.0.0.1:1"], thread=False, clock=clock)
     reported: list[tuple[str, object]] = []
 
     @node.on()
@@ -164,7 +164,7 @@ def test_a_key_that_expired_and_was_written_again_reports_its_deletion() -> None
 def test_a_clock_set_back_shows_the_same_to_every_lookup() -> None:
     """`in` and `peek` said yes where `get`, `len` and iteration said no; and it never came due again."""
     clock = FakeClock()
-    node = Node(peers=["127.0.0.1:1"], listen=None, clock=clock)
+    node = Node(peers=["127.0.0.1:1"], thread=False, clock=clock)
     node.set("k", 1, ttl=1)
     clock.tick(2)
     assert node.check_expiry() == ["k"]

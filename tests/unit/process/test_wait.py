@@ -27,7 +27,7 @@ def test_a_wait_returns_as_soon_as_it_is_done():
 
 
 def test_waits_end_while_the_clocks_are_frozen(frozen):
-    node = Node(["127.0.0.1:1"], listen=None)
+    node = Node(["127.0.0.1:1"], thread=False)
     began = now()
     assert not node.wait_ready(timeout=0.05)
     assert not node.wait_replicated(timeout=0.05).ok
@@ -36,7 +36,7 @@ def test_waits_end_while_the_clocks_are_frozen(frozen):
 
 
 def test_awaits_end_while_the_clocks_are_frozen(frozen):
-    node = Node(["127.0.0.1:1"], listen=None)
+    node = Node(["127.0.0.1:1"], thread=False)
     assert not asyncio.run(node.aready(timeout=0.05))
 
 

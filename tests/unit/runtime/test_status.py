@@ -41,7 +41,7 @@ def test_hits_and_misses(node):
 
 
 def test_repr_and_status(clock):
-    node = Node(["10.0.0.1"], name="web-1", cluster="shop", region="eu", secret="hush", clock=clock)
+    node = Node(["127.0.0.1:1"], name="web-1", cluster="shop", region="eu", secret="hush", clock=clock, thread=False)
     node["a"] = 1
     assert repr(node) == "<Node web-1 shop/eu new 0 peers 1 key>"
     status = node.status()

@@ -90,7 +90,7 @@ def test_it_follows_when_other_keys_become_popular() -> None:
 
 @pytest.mark.parametrize(("between", "kept"), [(150, True), (400, False)], ids=["soon", "much later"])
 def test_a_key_that_is_written_again_soon_after_its_eviction_outlasts_a_scan(between: int, kept: bool) -> None:
-    node = Node(["127.0.0.1:9"], listen=None, control=False, maxsize=100, policy="sieve")  # not started
+    node = Node(["127.0.0.1:9"], thread=False, maxsize=100, policy="sieve")  # not started
     for key in ("popular", *range(between)):
         node[key] = 1
     assert "popular" not in node
