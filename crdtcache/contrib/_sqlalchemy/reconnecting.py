@@ -57,7 +57,7 @@ def reconnect(session: Any) -> StepsTo[bool]:
 
 def _checks_conflicts(connection: Any) -> bool:
     """Whether the database would refuse a later write, if another transaction has changed the rows that were read."""
-    level = connection.get_execution_options().get("isolation_level", connection.default_isolation_level)
+    level: str = connection.get_execution_options().get("isolation_level", connection.default_isolation_level)
     if connection.dialect.name == "postgresql":
         return level in ("REPEATABLE READ", "SERIALIZABLE")
     return level == "SERIALIZABLE" and connection.dialect.name != "sqlite"
