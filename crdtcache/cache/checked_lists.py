@@ -10,8 +10,8 @@ from typing import Final, NamedTuple, Protocol
 
 from crdtcache.cache.special_tag_versions import NO_LIST, is_shared, list_key, listed_in
 from crdtcache.cache.state.node_state import NodeState
-from crdtcache.core.entry import ORIGIN, STAMP, Entry, Key, Value
-from crdtcache.values.tag_envelope import TagVersion, TagVersions, wrap
+from crdtcache.core.entry import ORIGIN, STAMP, Entry, Key
+from crdtcache.values.tag_envelope import TagVersion, TagVersions
 
 _MOST_BYTES: Final = 16 << 20
 _VERSION_BYTES: Final = 200  # of a tag version as Python objects
@@ -27,8 +27,8 @@ class _TagReader(Protocol):
 class _Sorted(NamedTuple):
     """The tag versions of one list, by how they are checked."""
 
-    #: An envelope with the versions of the entries that were valid, for the C code. None if there are none.
-    exact: Value
+    #: The versions of the entries that were valid, for the C code.
+    exact: TagVersions
     #: Those that only Python can check, such as a part that has expired.
     others: TagVersions
     lists: TagVersions
@@ -50,7 +50,7 @@ def is_local(state: NodeState, shared: TagVersion, has_entry: Callable[[Key], ob
 
 
 def _shows(state: NodeState, found: _Sorted) -> bool:
-    return found.exact is None or (state.fast_path is not None and state.fast_path.shows_tags(found.exact))
+    return not found.exact or (state.fast_path is not None and state.fast_path.shows_tags(found.exact))
 
 
 class CheckedLists:
@@ -66,11 +66,7 @@ class CheckedLists:
 
     def outdated(self, shared: TagVersion) -> Iterator[TagVersion]:
         """The invalid tag versions in the list of `shared` and in those below it; `NO_LIST` for a list that is lost."""
-        revision = self._revision()
-        known_at, valid = self._valid
-        if revision is None or revision != known_at:
-            valid = set()
-            self._valid = revision, valid
+        valid = self._known_valid()
         if shared in valid:
             return
         waiting, seen, is_valid = [shared], {shared}, True
@@ -85,23 +81,30 @@ class CheckedLists:
         if is_valid:
             valid |= seen
 
-    def _revision(self) -> object:
+    def _known_valid(self) -> set[TagVersion]:
+        """The lists that were found valid since the last change of the replica. In a follower there are none."""
         state = self._state
         with state.lock:
-            return None if state.replica is None else state.replica.operations.revision()
+            revision = None if state.replica is None else state.replica.operations.revision()
+        known_at, valid = self._valid
+        if revision is None or revision != known_at:
+            valid = set()
+            self._valid = revision, valid
+        return valid
 
     def _sorted_of(self, shared: TagVersion) -> _Sorted:
-        fast_path, wall_ms = self._state.fast_path, self._state.wall_ms()
+        has_native = self._state.fast_path is not None
+        wall_ms = self._state.wall_ms()
         found = self._sorted.get(shared)
         is_here = self._reader.tag_here(list_key(shared), wall_ms) is not None
         if found is not None and is_here and _shows(self._state, found):
             return found
         listed = listed_in(self._reader.find(list_key(shared)))
         if not listed:
-            return _Sorted(None, (NO_LIST,), ())
+            return _Sorted((), (NO_LIST,), ())
         exact, others = [], []
         for each in self._reader.prefetched([each for each in listed if not is_shared(each)], itemgetter(0)):
-            entry = None if fast_path is None else self._reader.tag_here(each[0], wall_ms)
+            entry = self._reader.tag_here(each[0], wall_ms) if has_native else None
             if entry is not None and entry[STAMP] and self._reader.accepts(*each):
                 exact.append((each[0], entry[STAMP], entry[ORIGIN]))
             else:
@@ -110,5 +113,5 @@ class CheckedLists:
         if self._bytes > _MOST_BYTES:
             self._sorted.clear()
             self._bytes = 0
-        found = self._sorted[shared] = _Sorted(wrap(None, (*exact,)), (*others,), (*filter(is_shared, listed),))
+        found = self._sorted[shared] = _Sorted((*exact,), (*others,), (*filter(is_shared, listed),))
         return found
