@@ -168,6 +168,26 @@ def test_a_block_without_a_savepoint_commits_in_a_test_as_in_production():
     )
 
 
+def test_djangos_delete_pattern_beats_a_running_load_and_fill():
+    script(
+        SITE
+        + """
+        def read():
+            elsewhere(cache.delete_pattern, "*enu:??")
+            return "old"
+
+        @in_request
+        def view():
+            cache.get_or_set("menu:en", read)
+            cache.get_many(["menu:de", "menu:all"])
+            cache.set_many(dict.fromkeys(["menu:de", "menu:all"], read()))
+
+        assert cache.keys("*") == ["menu:all"]
+        assert cache.get_or_set("menu:en", "new") == cache.get("menu:en") == "new"
+    """
+    )
+
+
 def test_flask(alone):
     cache = flask(alone)[1]
     with request():
