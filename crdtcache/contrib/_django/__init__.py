@@ -6,4 +6,5 @@ functions       the node's decorators, with the keys of an alias
 middleware      the readiness probe, and the wait by which users read their own writes
 own_keys        tells which keys belong to an alias
 places          tells where an alias keeps the results of functions and pages
+tables          `invalidate_on_commit`
 """

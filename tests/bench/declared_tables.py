@@ -1,0 +1,97 @@
+"""What `invalidate_on_commit` adds to a query, a save and a hit, on a PostgreSQL of your own.
+
+    python -m tests.bench.declared_tables django '{"ENGINE": "django.db.backends.postgresql", "NAME": "empty"}'
+    python -m tests.bench.declared_tables sqlalchemy postgresql+psycopg:///empty
+
+The database must be empty. A process with declarations and one without take turns, and each figure is the median
+ratio of their rounds. The hit of the second one has a tag that it names itself.
+"""
+
+import importlib
+import multiprocessing
+import os
+import statistics
+import sys
+import time
+
+ROUNDS, CALLS = 60, 20
+
+
+def of_django(shop):
+    products = shop.Product.objects
+
+    def saver(model, **fields):
+        return lambda: vars(row := model.objects.get(id=1)).update(fields) or row.save
+
+    return {
+        "query of 1 row": lambda: lambda: products.get(id=1),
+        "query of 100 rows": lambda: lambda: list(products.all()),
+        "save": saver(shop.Shop),
+        "save with tags=": saver(shop.Product),
+    }
+
+
+def of_sqlalchemy(shop):
+    session = shop.orm.Session(shop.engine, expire_on_commit=False)
+
+    def saver(model, column, kind):
+        def prepare():
+            row = session.get(model, 1, populate_existing=True)
+            return lambda: setattr(row, column, kind(time.monotonic_ns() % 10**9)) or session.commit()
+
+        return prepare
+
+    def querying(count):
+        return lambda: lambda: len(session.scalars(shop.sa.select(shop.Product).where(shop.Product.id <= count)).all())
+
+    return {
+        "query of 1 row": querying(1),
+        "query of 100 rows": querying(100),
+        "save": saver(shop.Shop, "name", str),
+        "save with tags=": saver(shop.Product, "price", int),
+    }
+
+
+def fill(orm, shop):
+    shop.create()
+    if orm == "django":
+        shop.Product.objects.bulk_create(shop.Product(shop_id=1) for _ in range(100))
+    else:
+        with shop.engine.begin() as connection:
+            connection.execute(shop.sa.insert(shop.Product), [{"shop_id": 1}] * 100)
+
+
+def serve(orm, pipe, *, declares):
+    shop = importlib.import_module(f"tests.system.transactions.shelves_{orm}")
+    if declares:
+        shop.declare()
+    else:
+        fill(orm, shop)
+    total = shop.node().cached(key="total", tags=[] if declares else ["products"])(lambda: shop.total()[0])
+    cases = globals()[f"of_{orm}"](shop) | {"hit": lambda: total() and total}
+    pipe.send(list(cases))
+    while name := pipe.recv():
+        call = cases[name]()
+        began = time.perf_counter()
+        for _ in range(CALLS):
+            call()
+        pipe.send((time.perf_counter() - began) / CALLS)
+
+
+def main(orm, database):
+    os.environ |= {"SHELVES": database, "CRDTCACHE_PRIVATE": "1"}
+    pipes = []
+    for declares in False, True:
+        own, other = multiprocessing.Pipe()
+        multiprocessing.Process(target=serve, args=(orm, other), kwargs={"declares": declares}, daemon=True).start()
+        names = own.recv()
+        pipes.append(own)
+    for name in names:
+        rounds = [[pipe.send(name) or pipe.recv() for pipe in pipes] for _ in range(ROUNDS)]
+        plain_us = 1e6 * statistics.median(plain for plain, _ in rounds)
+        added = statistics.median(declared / plain for plain, declared in rounds) - 1
+        print(f"{name:20} {plain_us:8.1f} µs {added:+7.1%}")
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

@@ -1,0 +1,238 @@
+"""What `invalidate_on_commit` ends and spares. The argument is "django" or "sqlalchemy"; a failed check raises."""
+
+import asyncio
+import importlib
+import pickle
+import sys
+from contextlib import contextmanager, suppress
+
+import pytest
+
+from crdtcache import ArgumentTypeError, KeyTypeError
+from crdtcache.loading.invalidations import Invalidations
+from crdtcache.loading.transactions import tables
+
+shop = importlib.import_module(f"tests.system.transactions.shelves_{sys.argv[1]}")
+Product, Shop = shop.Product, shop.Shop
+
+
+@contextmanager
+def ending(*shops):
+    """The block ends the lists of just these shops, and leaves no result outdated."""
+    for cached, _ in shop.TWINS:
+        cached()
+    yield
+    ended = tuple(each for each in (1, 2, 3) if shop.cached_of_shop.key(each) not in shop.node())
+    assert ended == shops, ended
+    for cached, plain in shop.TWINS:
+        assert cached() == plain()
+
+
+@contextmanager
+def invalidations():
+    """The tags that the block invalidates."""
+    tags, invalidate = [], Invalidations.invalidate_tags
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Invalidations, "invalidate_tags", lambda own, given: tags.extend(given) or invalidate(own, given))
+        yield tags
+
+
+def is_ended_by(change, function, *arguments):
+    """Whether `change` ends a result that was a hit before."""
+    function(*arguments)
+    assert function.key(*arguments) in shop.node()
+    change()
+    return function.key(*arguments) not in shop.node()
+
+
+def django_saves():
+    from django.db import transaction
+
+    with ending(1, 2):
+        first, second = (Product.objects.create(shop_id=each) for each in (1, 2))
+    with ending(1):
+        first.price = 5
+        first.save()
+    outdated = Product.objects.get(id=first.id)
+    for old, new in (1, 3), (3, 2):
+        with ending(*sorted([old, new])):
+            first.shop_id = new
+            first.save()
+    with ending(1, 2, 3):
+        outdated.save()
+    with ending(2, 3):
+        second.shop_id = 3
+        second.save(update_fields=["shop"])
+    with ending(3):
+        Product.objects.only("price").get(id=second.id).save()
+    with ending(1, 2, 3):
+        pickle.loads(pickle.dumps(Product.objects.get(id=first.id))).save()
+    with ending(1, 2, 3), pytest.MonkeyPatch.context() as patch:
+        patch.setattr(tables, "_TRUSTED_S", -1)
+        Product.objects.get(id=first.id).save()
+    with ending(1, 2, 3):
+        first.labels.add(1)
+    with ending(1):
+        Product.objects.get(id=first.id).delete()
+    with ending(), transaction.atomic():
+        shop.run("create table diary (price)")
+        shop.run("insert into diary (price) select price from shelves_product")
+    with invalidations() as tags, transaction.atomic():
+        for _ in range(20):
+            Product.objects.create(shop_id=1)
+    assert sorted(tags) == [":1:shop:1"] * 2 + ["__table__:shelves_product"] * 2
+    with ending(1, 2, 3):
+        shop.run("with due as (select 1) update SHELVES_PRODUCT set price = 7")
+
+
+def django_reads():
+    from django.core.cache import cache
+    from django.http import HttpResponse
+    from django.test import Client, override_settings
+    from django.urls import path
+
+    from crdtcache.contrib.django import add_tags, cached, invalidate_on_commit
+    from crdtcache.contrib.responses import cached_view
+
+    def add(number=2):
+        Product.objects.create(shop_id=number)
+
+    @cached(ttl="1h")
+    def tagged_late():
+        count = Product.objects.filter(shop_id=1).count()
+        add_tags("shop:1")
+        return count
+
+    @cached(ttl="1h")
+    def missing():
+        return Product.objects.get(price=-1)
+
+    @cached(ttl="1h")
+    def despite_an_error():
+        with suppress(Product.DoesNotExist):
+            missing()
+        return 0
+
+    @cached(ttl="1h")
+    async def count():
+        return await Product.objects.acount()
+
+    assert (is_ended_by(add, tagged_late), is_ended_by(lambda: add(1), tagged_late)) == (False, True)
+    assert is_ended_by(add, despite_an_error)
+    assert is_ended_by(add, cached(ttl="1h", key="lazy")(Product.objects.all().all))
+    nested = cached(ttl="1h", key="nested")(lambda: {"rows": Product.objects.all()})
+    assert len(nested()["rows"]) + 1 == (add() or len(nested()["rows"]))
+    assert asyncio.run(count()) + 1 == (add() or asyncio.run(count()))
+    invalidate_on_commit(shop.Book)
+    book = shop.Book.objects.create(shop_id=1)
+    price = cached(ttl="1h", key="book")(lambda: shop.Book.objects.get(id=book.id).price)
+    assert is_ended_by(Product.objects.get(id=book.id).save, price)
+
+    rendered = []
+
+    @cached_view(cache, ttl="1h")
+    def page(request):
+        rendered.append(request)
+        return HttpResponse(f"{Product.objects.count()} {request.shops}")
+
+    def outer(request):
+        request.shops = Shop.objects.count()
+        return page(request)
+
+    globals()["urlpatterns"] = [path("", outer)]
+    with override_settings(ROOT_URLCONF=__name__):
+        for change in add, Shop.objects.create:
+            change()
+            rendered.clear()
+            texts = {Client().get("/").text for _ in range(3)}
+            assert (texts, len(rendered) < 3) == ({f"{Product.objects.count()} {Shop.objects.count()}"}, True)
+
+    for model, tags in [(Product(), None), (shop.Row, None), (Product, ["shop:1"])]:
+        with pytest.raises(ArgumentTypeError):
+            invalidate_on_commit(model, tags=tags)
+    invalidate_on_commit(shop.Label, tags=lambda _row: "label")
+    with pytest.raises(KeyTypeError, match="a list of tags"):
+        shop.Label.objects.create()
+
+
+def sqlalchemy_saves():
+    sa, orm = shop.sa, shop.orm
+    with orm.Session(shop.engine) as session:
+        with ending(1, 2), session.begin():
+            session.add_all([first := Product(shop_id=1), second := Product(shop_id=2)])
+        with ending(1), session.begin():
+            first.price = 5  # it is expired
+        with ending(1, 3), session.begin():
+            session.refresh(first)
+            first.shop = session.get(Shop, 3)
+        with ending(1, 2, 3), session.begin():
+            second.shop_id = 1  # its old value was not loaded
+        with ending(), session.begin():
+            second.price = second.price
+        with ending(1, 2, 3), session.begin():
+            session.refresh(second)
+            session.execute(sa.text("update rack_product set shop_id = 2"))
+        with ending(2), session.begin():
+            session.delete(second)
+        with ending(1, 2, 3), session.begin():
+            session.delete(first)
+            session.add(Product(id=1, shop_id=1))
+        with ending(1, 2, 3), session.begin():
+            session.bulk_update_mappings(Product, [{"id": 1, "price": 9}])
+        with invalidations() as tags, session.begin():
+            for _ in range(20):
+                session.add(Product(shop_id=3))
+                session.flush()
+        assert sorted(tags) == ["__table__:rack_product"] * 2 + ["shop:3"] * 2
+
+        def move_others(_mapper, connection, _row):
+            connection.execute(sa.update(Product).filter_by(shop_id=3).values(shop_id=2))
+
+        sa.event.listen(Product, "before_update", move_others, once=True)
+        with ending(1, 2, 3), session.begin():
+            session.get(Product, 1).price = 1
+    with ending(1), orm.Session(shop.engine.execution_options(isolation_level="AUTOCOMMIT")) as session:
+        session.get(Product, 1).price = 2
+        session.flush()
+
+
+def sqlalchemy_reads():
+    from sqlalchemy.ext import asyncio as aio
+
+    sa, orm, cache = shop.sa, shop.orm, shop.node()
+
+    def raise_prices():
+        with shop.engine.begin() as connection:
+            connection.execute(sa.update(Product).values(price=Product.price + 1))
+
+    price = cache.cached(key="price", ignore=["session"])(lambda session: session.get(Product, 1).price)
+    with orm.Session(shop.engine, expire_on_commit=False) as session:
+        held = session.get(Product, 1)
+        session.commit()
+        assert is_ended_by(raise_prices, price, session), held
+
+    engine = aio.create_async_engine(shop.engine.url.set(drivername="sqlite+aiosqlite"), poolclass=sa.NullPool)
+
+    @cache.cached(key="async price")
+    async def async_price():
+        async with aio.AsyncSession(engine) as session:
+            return (await session.get(Product, 1)).price
+
+    async def change():
+        await async_price()
+        assert "async price" in cache
+        async with aio.AsyncSession(engine) as session, session.begin():
+            (await session.get(Product, 1)).price = 77
+        return await async_price()
+
+    assert asyncio.run(change()) == 77
+    with pytest.raises(ArgumentTypeError, match="needs a mapped class"):
+        shop.invalidate_on_commit(cache, shop.links)
+    with pytest.raises(ArgumentTypeError, match="needs a node first"):
+        shop.invalidate_on_commit(Product, cache)
+
+
+shop.create()
+shop.declare()
+globals()[f"{sys.argv[1]}_saves"]()
+globals()[f"{sys.argv[1]}_reads"]()
