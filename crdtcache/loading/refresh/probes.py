@@ -37,12 +37,12 @@ class Probes:
         self._hold(cache, _LONGEST_MS)
         return True
 
-    def end(self, cache: LoaderApi, caller: object, *, was_in_vain: bool) -> None:
-        """Give the turn back, if `caller` has it."""
+    def end(self, cache: LoaderApi, caller: object, *, rests: bool) -> None:
+        """Give the turn back, if `caller` has it. `rests`: the source keeps failing."""
         if self._caller == id(caller):
             self._caller = None
             took_ms = max(0, cache.now_ms() - self._began_ms)
-            self._hold(cache, min(_REST_FACTOR * took_ms, _LONGEST_MS) if was_in_vain else 0)
+            self._hold(cache, min(_REST_FACTOR * took_ms, _LONGEST_MS) if rests else 0)
 
     def _hold(self, cache: LoaderApi, lasting_ms: int) -> None:
         self._until_ms = cache.now_ms() + lasting_ms

@@ -161,8 +161,19 @@ def a_stale_result_bridges_an_outage_until_its_stale_ttl(tour):
         tour.there.get(rate(1))
 
 
-def one_caller_refreshes_a_stale_result(tour):
+def callers_wait_for_the_one_refresh_of_a_stale_result(tour):
     rate = tour.cached(ttl=1, stale_ttl="1h", background=False)
+    tour.database.takes = 0.5
+    _load_and_change(tour, rate)
+    sleep(1)
+    refresh = tour.meanwhile(tour.here.get, rate(1))
+    sleep(SPREAD_S)
+    tour.expect([*tour.at_once(rate(1)), refresh.result()], ["new"] * 5)
+    tour.expect(tour.database.queries, 2)
+
+
+def one_caller_refreshes_a_stale_result(tour):
+    rate = tour.cached(ttl=1, stale_ttl="1h", soft_timeout=0, background=False)
     tour.database.takes = 0.5
     _load_and_change(tour, rate)
     sleep(1)

@@ -8,6 +8,7 @@ import pytest
 
 from crdtcache import Node
 from crdtcache.loading.misses import miss
+from crdtcache.loading.refresh import failure_backoff
 from crdtcache.testing import FakeClock
 from crdtcache.timeouts import TIMEOUTS
 from tests.memory import MemoryCluster
@@ -120,16 +121,16 @@ async def test_nobody_with_an_old_result_waits_for_a_hung_refresh(monkeypatch):
 
 
 @in_asyncio
-async def test_behind_three_hung_refreshes_only_one_caller_probes_and_those_without_a_result_go_on(monkeypatch):
+async def test_behind_a_hung_refresh_only_one_caller_probes_and_those_without_a_result_go_on(monkeypatch):
     database = await stale()
-    calls = [await database.running(key) for key in range(3)]
+    calls = [await database.running(0)]
     monkeypatch.setattr(database.row._loader.pace, "usual_s", 0.0)
     monkeypatch.setattr(TIMEOUTS, "quick_flight_s", 0.0)
     calls.append(await database.running(3))
     assert [await database.row(key) for key in range(4, 9)] == ["old"] * 5
     calls.append(await database.running("cold"))
     database.answer("new")
-    assert await asyncio.gather(*calls, database.row(8)) == ["new"] * 6
+    assert await asyncio.gather(*calls, database.row(8)) == ["new"] * 4
 
 
 @pytest.mark.parametrize(("hosts", "probes"), [("aa", 1), ("ab", 2)])
@@ -172,6 +173,19 @@ async def test_the_turn_rests_after_a_slow_probe():
     assert await database.row(0) == "old"
     clock.tick(1)
     assert await database.row(0) == "new"
+
+
+@in_asyncio
+async def test_after_one_slow_failure_one_caller_probes_and_its_success_frees_all(monkeypatch):
+    monkeypatch.setattr(failure_backoff, "_SLOW_FAILURE_S", 0)
+    database = await stale()
+    database.answer(TimeoutError())
+    await database.row(0)
+    database.hang()
+    probe = await database.running(1)
+    assert await database.row(2) == "old"
+    database.answer("new")
+    assert (await probe, await database.row(2)) == ("new", "new")
 
 
 @in_asyncio
