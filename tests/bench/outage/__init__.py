@@ -1,0 +1,1 @@
+"""A site on four hosts in two regions, whose PostgreSQL fails. `__main__` has the options."""
