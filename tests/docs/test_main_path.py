@@ -16,9 +16,26 @@ from types import SimpleNamespace
 from fastapi import Cookie
 
 database = SimpleNamespace(names={1: "Ada", 2: "Bob"})
+rename_unseen = database.names.__setitem__
 
 def current_user_id(user: int = Cookie()):
     return user
+"""
+SHOP_OF_DJANGO = """
+import sqlite3
+from contextlib import closing
+from pathlib import Path
+
+FILE = str(Path(__file__).with_name("shop.db"))
+
+def run(script):
+    with closing(sqlite3.connect(FILE)) as database:
+        database.executescript(script)
+
+def rename_unseen(number, name):
+    run(f"update shop_member set name = {name!r} where id = {number}")
+
+run("create table shop_member (id integer primary key, name); insert into shop_member values (1, 'Ada'), (2, 'Bob')")
 """
 LOG_IN_FASTAPI = """
 from fastapi import Response
@@ -46,9 +63,12 @@ urlpatterns = [path("in/<int:user_id>", log_in), path("name", name)]
 SITE = """
 from django.conf import settings
 from django.core.wsgi import get_wsgi_application
+import shop
 
 if not settings.configured:
     given = {name: value for name, value in globals().items() if name.isupper()}
+    given["DATABASES"] = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": shop.FILE}}
+    given["INSTALLED_APPS"] = ["shop"]
     settings.configure(SECRET_KEY="tests only", ALLOWED_HOSTS=["*"], ROOT_URLCONF="service_views", **given)
 app = get_wsgi_application()
 """
@@ -80,7 +100,7 @@ def check_two_users_on_two_hosts(modules, *paths):
 
         for host in one, other, other:
             assert names_shown(host) == ["Ada"] * len(paths) + ["Bob"] * len(paths)
-        sys.modules["shop"].database.names[2] = "not read, because Bob's name is cached"
+        sys.modules["shop"].rename_unseen(2, "not read, because Bob's name is cached")
         sim.call(rename, at=one)
         assert names_shown(other) == ["Grace"] * len(paths) + ["Bob"] * len(paths)
 
@@ -88,7 +108,8 @@ def check_two_users_on_two_hosts(modules, *paths):
 def run(folder: Path, files, *paths):
     """Each app gets a process of its own, because Django's settings belong to the process."""
     for name, text in {"shop": SHOP, **files}.items():
-        (folder / f"{name}.py").write_text(text)
+        if not (folder / name).is_dir():
+            (folder / f"{name}.py").write_text(text)
     program = (
         f"import sys; sys.path.insert(0, {str(folder)!r}); import shop\n"
         "from tests.docs.test_main_path import check_two_users_on_two_hosts as check\n"
@@ -113,5 +134,8 @@ def test_flask(tmp_path):
 @pytest.mark.slow
 def test_django(tmp_path):
     needed("django")
-    settings, views, _ = examples("docs/guide/django.md")
+    settings, models, views = examples("docs/guide/django.md")
+    (tmp_path / "shop").mkdir()
+    (tmp_path / "shop/__init__.py").write_text(SHOP_OF_DJANGO)
+    (tmp_path / "shop/models.py").write_text(models)
     run(tmp_path, {"service": settings + SITE, "service_views": views + LOG_IN_DJANGO}, "/name")

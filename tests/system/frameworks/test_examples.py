@@ -191,20 +191,12 @@ USED = {  # page, a part of the example -> code that uses it; a peer has "known"
         caches["sessions"].clear()
         assert SessionStore(session.session_key).get("user") is None
     """,
-    ("docs/guide/django.md", "signals.py"): """
-        import django
-        from django.conf import settings
-        settings.configure(
-            CACHES={"default": {"BACKEND": "crdtcache.contrib.django.CrdtCache"}},
-            INSTALLED_APPS=["django.contrib.auth", "django.contrib.contenttypes"],
-        )
-        django.setup()
-        from django.contrib.auth.models import User
-        from django.core.cache import cache
-        for tag in "user", "user:7", "user:8":
-            cache.set(tag, "old", tags=[tag])
-        post_save.send(User, instance=User(pk=7))
-        assert cache.get_many(["user", "user:7", "user:8"]) == {"user:8": "old"}
+    ("docs/transactions.md", "def plans"): """
+        assert (plans(), prices(1), prices(2)) == ([], [], [])
+        with Session(engine) as session, session.begin():
+            session.add_all([Plan(name="gold"), Product(shop_id=1, price=7)])
+        assert (plans(), prices(1), prices(2), prices.cache_info().hits) == (["gold"], [7], [], 1)
+        engine.dispose()
     """,
     ("docs/django.md", "# Django and Celery"): """
         from django.conf import settings
@@ -234,6 +226,23 @@ USED = {  # page, a part of the example -> code that uses it; a peer has "known"
     """,
 }
 BEFORE = {  # what the rest of the project would have done
+    ("docs/transactions.md", "def plans"): textwrap.dedent("""
+        import sys
+        from sqlmodel import Field, SQLModel, create_engine
+        from crdtcache import Node
+
+        class Plan(SQLModel, table=True):
+            name: str = Field(primary_key=True)
+
+        class Product(SQLModel, table=True):
+            shop_id: int = Field(primary_key=True)
+            price: int
+
+        cache = Node()
+        engine = create_engine("sqlite://")
+        SQLModel.metadata.create_all(engine)
+        sys.modules["shop"] = sys.modules[__name__]
+    """),
     ("docs/transactions.md", "def current_user"): textwrap.dedent("""
         from fastapi import FastAPI, Header
         from sqlmodel import Field, Session, SQLModel, StaticPool, create_engine

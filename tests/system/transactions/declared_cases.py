@@ -191,7 +191,7 @@ def sqlalchemy_saves():
         sa.event.listen(Product, "before_update", move_others, once=True)
         with ending(1, 2, 3), session.begin():
             session.get(Product, 1).price = 1
-    with ending(1), orm.Session(shop.engine.execution_options(isolation_level="AUTOCOMMIT")) as session:
+    with ending(1, 2, 3), orm.Session(shop.engine.execution_options(isolation_level="AUTOCOMMIT")) as session:
         session.get(Product, 1).price = 2
         session.flush()
 
