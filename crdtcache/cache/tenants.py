@@ -23,8 +23,8 @@ MARK: Final = "\x1f#"
 #: The tenant in a key or tag. Only a version may follow it.
 _TENANT: Final = re.compile(r"\x1f#[^\x1f]*(?=(\x1f@-?[0-9]+)?\Z)")
 
-is_naming_tenant: Final = ContextVar("crdtcache_is_naming_tenant", default=False)
-"""Whether the function of `tenant=` is running. What it reads of a request is in each key."""
+read_for_tenant: Final[ContextVar[set[str] | None]] = ContextVar("crdtcache_read_for_tenant", default=None)
+"""While the function of `tenant=` runs, the attributes that it reads of a watched request. Each key covers those."""
 
 
 def without_tenant(text: str) -> str:
@@ -38,11 +38,14 @@ class Tenants:
     def __init__(self, current: Callable[[], object] | None = None) -> None:
         self.current = current
 
-    def suffix(self) -> str:
-        """The end of the current tenant's keys and tags; "" outside any. Raises what the user's function raises."""
+    def suffix(self, reads: set[str] | None = None) -> str:
+        """The end of the current tenant's keys and tags; "" outside any. Raises what the user's function raises.
+
+        `reads` gets the names of `read_for_tenant`.
+        """
         if self.current is None:
             return ""
-        with is_naming_tenant.set(True):
+        with read_for_tenant.set(set() if reads is None else reads):
             name = self.current()
         if name is None:
             return ""

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any, Final
 
-from crdtcache.cache.tenants import is_naming_tenant
+from crdtcache.cache.tenants import read_for_tenant
 
 ALL_HEADERS: Final = "*"
 """Stands for the name of a header if code has read them in another way than by name."""
@@ -84,8 +84,11 @@ def _counting(kind: Any) -> type:
             if reads is None:
                 return getattr(kind, method)(request, name, *value, **named)
             is_read_of_all = name == ALL_ATTRIBUTES and _searched.get() is not request
-            if is_read and (is_read_of_all or not name.startswith("__")) and not is_naming_tenant.get():
-                reads[name] += 1
+            if is_read and (is_read_of_all or not name.startswith("__")):
+                if (of_tenant := read_for_tenant.get()) is None:
+                    reads[name] += 1
+                else:
+                    of_tenant.add(name)
             with _searched.set(request):
                 return getattr(kind, method)(request, name, *value, **named)
 

@@ -5,9 +5,12 @@ That is the request, the session, and what a hook has left in `g`, as Flask-Logi
 
 import re
 import sys
+from collections.abc import Callable
+from functools import partial
 from typing import Any, Final
 
-from crdtcache.loading.routes.find_view import flask_request
+from crdtcache.cache.running import inside
+from crdtcache.cache.tenants import Tenants
 from crdtcache.loading.routes.request_reads import reads_of, uncounted_vars
 from crdtcache.loading.routes.side_effects import flask_context
 
@@ -21,21 +24,18 @@ _OF_THE_USER: Final = re.compile("user|jwt")
 class VisitorReads:
     """What is read of the current request from now on.
 
-    With `may_key_g`, a function makes the key or names the tenant, and so may put any part of `g` into the key. Only
-    the user then counts.
+    What names the tenant is in the key. If the cached function `has_key_function`, any part of `g` may be in the key,
+    so only the user counts.
     """
 
-    def __init__(self, request: Any, *, may_key_g: bool) -> None:
+    def __init__(self, request: Any, tenants: Tenants, *, has_key_function: bool) -> None:
         self._g = sys.modules["flask"].g._get_current_object()  # noqa: SLF001 - public, by Flask's manual
         self._counts = [reads_of(request), reads_of(flask_context()), reads_of(self._g)]
         self._before = [each.copy() for each in self._counts]
-        self._left_by_hooks = set() if may_key_g else set(uncounted_vars(self._g)) - {_QUERY_LOG}
-
-    @classmethod
-    def begin(cls, *, may_key_g: bool) -> VisitorReads | None:
-        """Begin to watch. None outside a request of Flask."""
-        request = flask_request()
-        return None if request is None else cls(request, may_key_g=may_key_g)
+        shared = {_QUERY_LOG}
+        tenants.suffix(reads=shared)
+        self._left_by_hooks = set() if has_key_function else uncounted_vars(self._g).keys() - shared
+        _defer_user_of_templates()
 
     def names(self) -> list[str]:
         """What has been read, as its code spells it."""
@@ -50,3 +50,16 @@ class VisitorReads:
         """Whether this attribute of `g` may differ between visitors. A resource, such as a connection, does not."""
         is_resource = hasattr(type(uncounted_vars(self._g).get(name)), "close")
         return not is_resource and (name in self._left_by_hooks or _OF_THE_USER.search(name) is not None)
+
+
+def _defer_user_of_templates() -> None:
+    """Flask-Login loads the user for each template. In a watched run, let only a template that uses it do so."""
+    processors = sys.modules["flask"].current_app.template_context_processors[None]
+    for place, processor in enumerate(processors):
+        if getattr(processor, "__module__", "") == "flask_login.utils":
+            processors[place] = partial(_user_of_template, processor)
+
+
+def _user_of_template(load_user: Callable[[], dict[str, object]]) -> dict[str, object]:
+    is_watched = any(run.visitor for run in inside.get())
+    return {"current_user": sys.modules["flask_login"].current_user} if is_watched else load_user()

@@ -61,11 +61,49 @@ def test_a_run_that_reads_only_the_app_is_stored(node):
 
 
 def test_what_names_the_tenant_is_no_read_of_the_visitor():
-    cache, runs = Node(tenant=lambda: flask.request.args["name"]), []
+    cache, runs = Node(tenant=lambda: flask.request.args["name"] and flask.g.account), []
     inner = cache.cached(key="inner")(lambda: flask.g.account)
     outer = cache.cached(key="outer")(lambda: runs.append(1) or inner())
     assert [visit(name, outer) for name in ("Ada", "Bob") * 2] == ["Ada", "Bob"] * 2
     assert len(runs) == 2
+
+
+def test_the_visitors_of_one_tenant_share_nothing_that_a_hook_has_left():
+    account = Node(tenant=lambda: "acme").cached(key="account")(lambda: flask.g.account)
+    assert [visit(name, account) for name in ("Ada", "Bob")] == ["Ada", "Bob"]
+
+
+@pytest.mark.parametrize("is_loaded", [False, True])
+@pytest.mark.parametrize(
+    ("template", "texts", "run_count"),
+    [
+        ("since 1999", ["since 1999"] * 3, 1),
+        ("{{ current_user.id }}", ["", "Ada", "Bob"], 3),
+        ("{% include 'menu' %}", ["log in", "log out", "log out"], 3),
+    ],
+)
+def test_under_flask_login_only_a_template_that_uses_the_user_reads_it(node, is_loaded, template, texts, run_count):
+    login, app, runs = needed("flask_login"), flask.Flask(__name__), []
+
+    class User(login.UserMixin):
+        def __init__(self, name):
+            self.id = name
+
+    app.secret_key = "tests only"
+    app.jinja_loader = needed("jinja2").DictLoader({"menu": "log {{ 'in' if current_user.is_anonymous else 'out' }}"})
+    login.LoginManager(app).request_loader(lambda request: User(name) if (name := request.args["name"]) else None)
+    fragment = node.cached(key="fragment")(lambda: runs.append(1) or flask.render_template_string(template))
+
+    @app.get("/")
+    def page():
+        if is_loaded:
+            login.current_user.get_id()
+        return fragment()
+
+    assert [app.test_client().get(f"/?name={name}").text for name in ("", "Ada", "Bob")] == texts
+    assert len(runs) == run_count
+    with app.test_request_context("/?name=Ada"):  # outside a run, a template gets the user itself, as before
+        assert flask.render_template_string("{{ kind(current_user) }}", kind=lambda user: type(user) is User) == "True"
 
 
 @pytest.mark.parametrize("fails", [False, True])
