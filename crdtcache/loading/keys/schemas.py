@@ -4,9 +4,10 @@ The map may be an option of the session, of its engine, or of a connection that 
 """
 
 import functools
+import gc
 import sys
-from collections.abc import Sequence
-from itertools import compress
+from collections.abc import Iterable
+from itertools import chain, compress
 from typing import Any, Final
 from uuid import uuid4
 from weakref import WeakKeyDictionary
@@ -21,6 +22,8 @@ _KINDS: Final = {
     "sqlalchemy.ext.asyncio.session:AsyncSession": "session",
     "sqlalchemy.orm.scoping:scoped_session": "registry",
     "sqlalchemy.ext.asyncio.scoping:async_scoped_session": "registry",
+    "sqlalchemy.orm.session:sessionmaker": "factory",
+    "sqlalchemy.ext.asyncio.session:async_sessionmaker": "factory",
     "sqlalchemy.engine.base:Connection": "connection",
     "sqlalchemy.ext.asyncio.engine:AsyncConnection": "connection",
     "sqlalchemy.engine.base:Engine": "engine",
@@ -31,33 +34,37 @@ _CONNECTIONS: Final = PrivatePart("sqlalchemy", "_connections", "a call that pas
 _tokens: Final[WeakKeyDictionary[object, str]] = WeakKeyDictionary()
 
 
-def kind_of(value: object) -> str:
-    """What `value` is to SQLAlchemy: a "session", "registry", "connection" or "engine". Else ""."""
-    kind: type = type(value)
-    return _kind_of_class(kind)
-
-
 @functools.lru_cache(maxsize=256)
-def _kind_of_class(kind: type) -> str:
+def _kind_of(kind: type) -> str:
+    """What an object of this class is to SQLAlchemy, as in `_KINDS`. Else ""."""
     return next((_KINDS[name] for name in map(name_of, kind.__mro__) if name in _KINDS), "")
 
 
-def session_tokens(values: Sequence[object]) -> list[str]:
+def session_tokens(values: Iterable[Any]) -> list[str]:
     """For each session or connection among `values`, a text that no other one has in any process."""
-    sessions = [each for each in values if kind_of(each) in ("session", "connection")]
+    sessions = [each for each in values if _kind_of(type(each)) in ("session", "connection")]
     return [_tokens.setdefault(each, uuid4().hex) for each in sessions]
 
 
-def schema_maps(values: Sequence[object]) -> list[list[str]]:
-    """The maps of the sessions among `values` and their attributes, such as `self.session`. Usually there are none."""
+def schema_maps(*values: Iterable[object]) -> list[list[str]]:
+    """The maps of the `holders_in` all these `values`. Usually there are none."""
+    return [maps for each in holders_in(*values) if (maps := _maps_of(each))]
+
+
+def holders_in(*values: Iterable[Any]) -> list[object]:
+    """What leads to a database among all these `values` and their attributes, such as `self.session`."""
     if "sqlalchemy" not in sys.modules:
         return []
-    objects = list(values)
-    for value in values:
-        if type(value).__dictoffset__ and not kind_of(value):
+    objects = []
+    for value in chain(*values):
+        kind: type = type(value)
+        if _kind_of(kind):
+            objects.append(value)
+        elif kind.__dictoffset__:
             objects += object.__getattribute__(value, "__dict__").values()  # `vars` would evaluate a lazy object
-    holders = compress(objects, map(_kind_of_class, map(type, objects)))
-    return [maps for each in holders if (maps := _maps_of(each))]
+        elif hasattr(kind, "__slots__"):
+            objects += gc.get_referents(value)
+    return objects and [*compress(objects, map(_kind_of, map(type, objects)))]
 
 
 def _maps_of(holder: Any) -> list[str]:
@@ -67,9 +74,11 @@ def _maps_of(holder: Any) -> list[str]:
 
 
 def _options_of(holder: Any) -> list[Any]:
-    kind = kind_of(holder)
+    kind = _kind_of(type(holder))
     if kind == "registry":
         return _options_of(unless_failing(holder))  # it may have no session here, as outside a request
+    if kind == "factory":
+        return [*_options_of(holder.kw.get("bind")), holder.kw.get("execution_options") or {}]
     if kind == "connection":
         holder = getattr(holder, "sync_connection", holder) or holder.engine
     if kind != "session":

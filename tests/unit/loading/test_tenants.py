@@ -2,6 +2,7 @@
 
 import asyncio
 from contextvars import ContextVar
+from dataclasses import dataclass
 from uuid import UUID
 
 import pytest
@@ -157,7 +158,14 @@ class Repository:
         self.session = session
 
 
-@pytest.mark.parametrize("holder", ["engine", "connection", "session", "binds", "opened", "scoped", "attribute"])
+@dataclass(slots=True)
+class Service:
+    session: object
+
+
+@pytest.mark.parametrize(
+    "holder", ["engine", "connection", "session", "binds", "opened", "scoped", "factory", "attribute", "slot"]
+)
 @pytest.mark.parametrize("key", [None, "row:{n}", lambda database, n: n])
 def test_each_schema_map_has_its_results_and_an_invalidation_ends_all(holder, key):
     sqlalchemy = needed("sqlalchemy")
@@ -177,6 +185,8 @@ def test_each_schema_map_has_its_results_and_an_invalidation_ends_all(holder, ke
         "binds": lambda options: Session(binds={Repository: engine.execution_options(**options)}),
         "opened": opened,
         "scoped": lambda options: scoped_session(sessionmaker(engine.execution_options(**options))),
+        "factory": lambda options: sessionmaker(engine.execution_options(**options)),
+        "slot": lambda options: Service(opened(options)),
         "attribute": lambda options: Repository(opened(options)),
     }[holder]
     databases = [make({"schema_translate_map": {None: name}}) for name in ("north", "south", "north")]
@@ -194,6 +204,36 @@ def test_each_schema_map_has_its_results_and_an_invalidation_ends_all(holder, ke
         cache.writes(key)(lambda database, n: "saved")(north, 2)
         assert [load(each, 2) for each in (north, south, None)] == ["saved", 5, 6]
     engine.dispose()
+
+
+def test_no_quick_hit_gives_a_schema_the_result_of_the_default_one():
+    engine, cache = needed("sqlalchemy").create_engine("sqlite://"), Node()
+    north = engine.execution_options(schema_translate_map={None: "north"})
+
+    def row(n, database):
+        return "north" if database is north else "default"
+
+    async def arow(n, database):
+        return row(n, database)
+
+    one, awaited = (cache.cached(ignore=["database"])(each) for each in (row, arow))
+    many = cache.cached_many(key="rows:{}", ignore=["database"])(lambda ids, database: {1: row(1, database)})
+    for read in (
+        lambda database: one(1, database=database),
+        lambda database: asyncio.run(awaited(1, database)),
+        lambda database: many([1], database)[1],
+    ):
+        assert [read(each) for each in (engine, engine, engine, north, north)] == ["default"] * 3 + ["north"] * 2
+
+
+def test_a_closure_over_a_repository_has_the_results_of_its_schema():
+    engine = needed("sqlalchemy").create_engine("sqlite://")
+
+    def key_in(schema):  # each node stands for a process, whose first closure has no conflict
+        repository = Repository(engine.execution_options(schema_translate_map={None: schema}))
+        return Node().cached(key="row")(lambda: repository.session).key()
+
+    assert key_in("north") == key_in("north") != key_in("south")
 
 
 def test_the_first_closures_of_two_processes_share_nothing():

@@ -51,9 +51,7 @@ def outcome(call, args, kwargs):
 
 @pytest.mark.parametrize("function", FUNCTIONS)
 @pytest.mark.parametrize("options", OPTIONS, ids=repr)
-def test_a_call_finds_what_lies_under_its_key(options, function, monkeypatch):
-    # Python makes the keys of a function with `ignore=`, which here only lets each template suit each function.
-    monkeypatch.setattr("crdtcache.loading.functions.cached.for_callers", lambda _function, key_of, _tenants: key_of)
+def test_a_call_finds_what_lies_under_its_key(options, function):
     rng, node = Random(1), Node()
     ignored = {"ignore": list(inspect.signature(function).parameters)} if "key" in options else {}
     cached = node.cached(**options, **ignored)(function)
@@ -131,6 +129,13 @@ def test_the_hits_of_usual_recipes_run_in_c(options):
     assert python_calls(lambda: load(42)) == python_calls(lambda: load(language="en", user_id=42)) == []
     assert len(python_calls(lambda: run(aload(42)))) == len(python_calls(lambda: run(one_call())))
     assert (load.cache_info()[:2], aload.cache_info()[:2]) == ((10, 1), (5, 1))
+
+
+@pytest.mark.parametrize("key", [None, "row:{n}"])
+def test_the_hits_of_a_function_with_an_ignored_argument_run_in_c(key):
+    load = Node().cached(key=key, ignore=["client"])(lambda client, n: n)
+    assert [load(SimpleNamespace(timeout=1), 7) for _ in range(3)] == [7] * 3
+    assert load._loader.native.hits == 2
 
 
 def test_the_hit_of_a_method_only_binds_in_python():
