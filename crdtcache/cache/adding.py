@@ -8,6 +8,7 @@ The same election gives one winner to `pop`. Its caller adds a hidden claim on t
 claim. The next winner has thus seen the delete of the key.
 """
 
+import time
 from collections.abc import Iterable
 from datetime import datetime
 from functools import partial
@@ -29,13 +30,15 @@ from crdtcache.core.entry import OWN_TAG, Version, key_bytes, version_of
 from crdtcache.core.wire.regional import key_region
 from crdtcache.errors import ConfigError, NoAnswer
 from crdtcache.process.event_loops import event_loop, refuse_loop
-from crdtcache.process.wait import now, wait_until
+from crdtcache.process.wait import now
 from crdtcache.timeouts import TIMEOUTS
 from crdtcache.values.tag_envelope import overhead
 
 _CLAIM: Final = f"{OWN_TAG}pop:"  # no count, listing or event shows such a key
 _CLAIM_S: Final = 5.0  # the TTL of a claim, in case its process dies; it outlasts an election
-_PAUSE_S: Final = 0.005  # how often a `pop` looks whether its rival is done
+# The first and the longest pause of a `pop` that waits for its rival.
+_PAUSE_S: Final = 0.002
+_LONGEST_PAUSE_S: Final = 0.2
 
 
 def checked_confirm(confirm: object, call: str) -> Confirm:
@@ -101,6 +104,7 @@ class Adder:
         if not self.needs_election():
             return self._writer.pop(key)
         end_s = now() + TIMEOUTS.answer_s
+        pause_s = _PAUSE_S
         while (value := self._writer.pop(key, may_take=False)) is KEPT:
             claim = _CLAIM + blake2b(key_bytes(self._converter.as_key(key)), digest_size=16).hexdigest()
             if self._has_claimed(claim):
@@ -110,7 +114,8 @@ class Adder:
                     self._writer.delete_unseen(claim)
             if now() >= end_s:
                 raise NoAnswer("other callers have been popping this key all the time, so nothing was changed")
-            wait_until(bool, _PAUSE_S)
+            time.sleep(pause_s)
+            pause_s = min(2 * pause_s, _LONGEST_PAUSE_S)
         return value
 
     def _has_claimed(self, claim: str) -> bool:
