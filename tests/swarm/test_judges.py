@@ -385,6 +385,12 @@ def test_a_token_is_gone_exactly_if_it_was_taken():
     assert broken([ISSUE, take, replace(GONE, result="valid")], KILL, **SHARING) == ["a taken token is gone"]
 
 
+def test_a_token_has_one_taker():
+    take, rival = call(6, 1, "take", result="valid"), call(6, 2, "take")
+    assert not broken([ISSUE, take, rival])
+    assert "a token has one taker in a region" in broken([ISSUE, take, replace(rival, result="valid")])
+
+
 @pytest.mark.parametrize(("outage", "read_at", "is_exempt"), [(KILL, 7, False), (STALL, 7, True), (STALL, 9, False)])
 def test_only_a_lease_justifies_an_old_result_in_an_outage(outage, read_at, is_exempt):
     calls = [call(6, 1, "change", result=1), call(read_at, 2, "load", result=(0, 5.5))]

@@ -1,10 +1,13 @@
-"""A call that has no answer destroys nothing (docs/waiting.md).
+"""A call that has no answer destroys nothing (docs/waiting.md), and a `pop` has one winner in a region.
 
 `issue` stores a token, and `look_up` reads it. `take` is a `pop`, and `offer` a `setdefault` with another value.
 """
 
+from itertools import permutations
+
 from crdtcache import NoAnswer
 from tests.swarm.history import Check, answered, named
+from tests.swarm.workloads.codes import excludes
 
 
 def requests(clients):
@@ -12,7 +15,10 @@ def requests(clients):
         yield clients.request(0, "issue", key, "valid")
         for at in clients.times(2):
             use = clients.request(at, "take", key) if number % 2 else clients.request(at, "offer", key, "forged")
-            yield clients.in_trouble(use) if clients.random.random() < 0.7 else use
+            use = clients.in_trouble(use) if clients.random.random() < 0.7 else use
+            yield use
+            if number % 4 == 1:  # a rival on each other host
+                yield from (use._replace(host=host) for host in clients.set_up.hosts if host != use.host)
         yield from clients.at_the_end("look_up", key)
 
 
@@ -35,6 +41,9 @@ def _is_harmless(use, issue, promises):
 
 
 def _of_takers(issue, calls, promises):
+    for winner, other in permutations(answered(calls, "take", key=issue.key), 2):
+        if winner.result == "valid" and excludes(winner, other, promises):
+            yield Check("a token has one taker in a region", other.result is None, (winner, other))
     for take in answered(calls, "take", key=issue.key):
         if take.result == "valid" and promises.clock_error(take.ended) < 1:
             for read in answered(calls, "take", "look_up", key=issue.key):

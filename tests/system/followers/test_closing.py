@@ -1,4 +1,4 @@
-"""A closed follower goes on as a cache of its own process."""
+"""A closed follower keeps its entries, and serves none of them."""
 
 from crdtcache.followers.connection import Connection
 from tests.system.followers.support import led
@@ -16,4 +16,4 @@ def test_the_entries_stay_even_if_the_loop_runs_while_the_caller_closes(monkeypa
 
         monkeypatch.setattr(Connection, "close", close_after_the_loop)
         follower.close()
-        assert follower.get("a") == 1
+        assert ("a" in follower._state.backend.table.entries, follower.get("a")) == (True, None)

@@ -39,8 +39,13 @@ def request(app, path, method="GET", body=b"", *headers):
 def test_each_recorded_command_gets_the_answer_of_redis(maxsize):
     with led(resp=ANY, maxsize=maxsize) as (_, follower), Peer(port_of(follower)) as peer:
         for line, answer in recorded():
+            if (line, answer) == ("EXEC", "None"):  # a WATCH has ended it, and a node with peers refuses that
+                peer.ask("DISCARD")
+                continue
             found = shown(peer, line)
-            if "cannot elect a winner" in found and line.startswith("MSETNX"):
+            if line.startswith("WATCH") and answer == "b'OK'":
+                assert "take a lock" in found
+            elif "cannot elect a winner" in found and line.startswith("MSETNX"):
                 shown(peer, line.replace("MSETNX", "MSET"))
             elif "INCRBYFLOAT would lose" not in found:
                 assert found == answer, line
@@ -77,15 +82,14 @@ def test_a_client_that_deletes_a_tag_ends_a_value_that_was_put_before_any_run():
         assert user() == "read"
 
 
-def test_a_change_elsewhere_reaches_clients_their_watches_and_their_own_caches():
+def test_a_change_elsewhere_reaches_clients_and_their_own_caches():
     with led(resp=ANY) as (replica, follower), Peer(port_of(follower), 3) as peer:
         replica["a"] = "old"
         replica.set("tagged", "value", tags=["team"])
-        assert [peer.ask("GET", "tagged"), peer.ask("WATCH", "a")] == [b"value", b"OK"]
+        assert peer.ask("GET", "tagged") == b"value"
         replica["a"] = "new"
         replica.invalidate_tags("team")
         assert replica.wait_replicated(to="region", timeout=20).ok
-        assert peer.ask_all([[b"MULTI"], [b"SET", b"a", b"mine"], [b"EXEC"]])[2] is None
         assert peer.ask("GET", "tagged") is None
         assert [peer.ask("CLIENT", "TRACKING", "ON"), peer.ask("GET", "a")] == [b"OK", b"new"]
         del replica["a"]

@@ -318,8 +318,7 @@ def test_a_node_that_is_its_only_seed_closes_without_a_warning_of_unsent_writes(
 
 def test_what_keeps_it_from_being_ready_is_said_at_once():
     lonely = make(["127.0.0.1:1"])
-    assert lonely.wait_ready(0) is False
-    assert lonely.status()["conditions"] == ["not started: call start(), or use `with`"]
+    assert lonely.status()["conditions"] == ["not started: the node joins at its first use, or at start()"]
     assert make().status()["conditions"] == []
     with lonely:
         eventually(lambda: lonely.status()["conditions"] != [])  # and in the log once it lasts

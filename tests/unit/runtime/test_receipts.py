@@ -92,7 +92,7 @@ def test_a_node_that_is_alone_has_sent_all_unlike_one_that_has_met_none_of_its_p
     assert alone.wait_replicated(to="all", timeout=0).ok
     assert not alone.wait_replicated(to="one", timeout=0).ok
     assert [bool(alone.wait_replicated(to=to, timeout=0)) for to in ("all", "one")] == [True, False]
-    lonely = Node("127.0.0.1:9")
+    lonely = Node("127.0.0.1:9", thread=False)
     lonely["k"] = 1
     assert not lonely.wait_replicated(to="all", timeout=0).ok
 
