@@ -172,8 +172,9 @@ class LockNotOwnedError(CrdtCacheError):
 
     The block has run, perhaps beside another holder. It is no `LockError`, so that a retry does not run it twice.
 
-    >>> with cache.lock("report"):
-    ...     cache.clear()
+    >>> import time
+    >>> with cache.lock("report", ttl=0.5):
+    ...     time.sleep(0.6)
     Traceback (most recent call last):
         ...
     crdtcache.errors.LockNotOwnedError: the lock 'report' expired...

@@ -21,7 +21,8 @@ def test_an_evicted_value_is_fetched_and_not_loaded_again() -> None:
             runs.append(number)
             return "loaded"
 
-        for key in ("a", "b", "user:1", "c"):
+        one.cached(key="user:{number}")(user.__wrapped__).put("value of user:1", 1)
+        for key in ("a", "b", "c"):
             one[key] = f"value of {key}"
         eventually(lambda: "c" in other)
         other.clear(local=True)

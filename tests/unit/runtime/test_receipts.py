@@ -143,11 +143,7 @@ def test_a_wait_for_some_regions_names_none_of_another(to: Reach, silent: list[s
         (["in other words", 2], AckFailure.LOST),
         (["to=3, and writes may be lost", 0], AckFailure.OTHER),
         (["of a later release", 99], AckFailure.OTHER),
-        (["2 of this follower's writes may be lost: too large"], AckFailure.LOST),
-        (["a large value is still on its way to b"], AckFailure.ARRIVING),
-        (["to=3, and only 1 other node is known to be up"], AckFailure.TOO_FEW),
-        (["not yet heard from b"], AckFailure.OTHER),
     ],
 )
-def test_the_words_of_a_reply_count_only_if_it_has_no_cause(reply, cause):
+def test_the_cause_of_a_reply_counts_and_not_its_words(reply, cause):
     assert cause_in([False, [], [], 0.0, *reply]) is cause

@@ -133,7 +133,7 @@ def test_different_arguments_have_different_keys(arguments):
     assert [number_of(argument) for argument in arguments * 2] == [0, 1, 0, 1]
 
 
-def test_the_order_of_a_plain_dict_does_not_count_inside_an_ordered_one():
+def test_the_order_of_a_plain_dict_counts_inside_an_ordered_one():
     numbers, key = iter(range(2)), register(price_in("EUR"))(5)
     number_of = Node(listen=None).cached(lambda argument: next(numbers))
-    assert number_of(OrderedDict(a={key: 1, "y": 2})) == number_of(OrderedDict(a={"y": 2, key: 1}))
+    assert number_of(OrderedDict(a={key: 1, "y": 2})) != number_of(OrderedDict(a={"y": 2, key: 1}))
