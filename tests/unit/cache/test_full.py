@@ -97,6 +97,7 @@ def test_a_call_about_a_few_keys_does_not_look_at_the_others(call):
     cache._assembly.roles.replica.check()
 
 
+@pytest.mark.replica_only("in a follower, each item takes an election")
 def test_a_namespace_is_emptied_by_popitem_without_a_listing_for_each_item():
     users = Node(listen=None).namespace("user")
     users.update(dict.fromkeys(range(5_000), 1))
