@@ -4,8 +4,10 @@ A result records each part in the form of a tag version (`tags`):
 
     the run has found   the result records              which is valid while
     no value            key, 0, 1                       the key has no value
-    a loaded value      key, `as_of`, hash of value     the key has that load, or a later load of an equal value
+    a loaded value      key, `as_of`, digest            the key has that load, or a later load of an equal value
     any other value     key, stamp, origin              the key has that version
+
+The digest has a hash of the value, and one of the stamp, because an `add` may get the `as_of` of an expired load.
 
 A part whose entry is gone stays valid while that entry is the latest change that its replica knows of the key. A
 replica keeps only an upper bound for forgotten changes (`core.map.load_order`), so a busy or new one may be unable to
@@ -24,6 +26,7 @@ from crdtcache.core.order import Write, just_after, kind_of_write, without_kind
 from crdtcache.values.tag_envelope import TagVersion, tag_versions_in, unwrap
 
 _ABSENT: Final = 1  # a guard hides its value behind a tag version with 0
+_PRIME: Final = 4_294_967_291  # the greatest of 32 bits; `native/lookups.c` has it too
 _EIGHT_BYTES: Final = 1 << 63  # the C code reads only numbers of this size
 
 
@@ -32,7 +35,7 @@ def part_version(key: Key, entry: Entry | None) -> TagVersion:
     if entry is None:
         return key, 0, _ABSENT
     if _is_loaded(entry):
-        return key, entry[AS_OF], _hash_of(entry)
+        return key, entry[AS_OF], _hash_of(entry) << 32 | entry[STAMP] % _PRIME
     return key, entry[STAMP], entry[ORIGIN]
 
 
@@ -50,7 +53,9 @@ def is_unchanged(part: TagVersion, entry: Entry | None, latest: Callable[[Key], 
         return 0 < latest(key) == without_kind(time)
     if time != just_after(time):  # it is a stamp, so the part was not loaded
         return False
-    return entry[AS_OF] == time or (_is_loaded(entry) and _hash_of(entry) == digest)
+    of_value, of_stamp = divmod(digest, 1 << 32)
+    is_same_load = entry[AS_OF] == time and entry[STAMP] % _PRIME == of_stamp
+    return is_same_load or (_is_loaded(entry) and _hash_of(entry) == of_value)
 
 
 def _is_loaded(entry: Entry) -> bool:
@@ -58,6 +63,7 @@ def _is_loaded(entry: Entry) -> bool:
 
 
 def _hash_of(entry: Entry) -> int:
-    """The hash of a value without its tag versions, which a reload may change."""
+    """A 32-bit hash of a value without its tag versions, which a reload may change."""
     value = entry[VALUE]
-    return value_hash(unwrap(value)[0] if is_tagged(value) and tag_versions_in(entry) else value)[0] | _EIGHT_BYTES
+    digest, _ = value_hash(unwrap(value)[0] if is_tagged(value) and tag_versions_in(entry) else value)
+    return (digest | _EIGHT_BYTES) >> 32

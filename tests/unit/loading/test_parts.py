@@ -317,6 +317,17 @@ def test_an_invalidation_counts_even_if_the_part_is_loaded_again_with_an_equal_v
     assert site.home.peek(1) is MISSING
 
 
+def test_an_add_under_the_key_of_an_expired_part_ends_the_result(cache, clock):
+    rate = cache.cached(key="rate", ttl=10)(lambda: 1.1)
+    offer = cache.cached(key="offer")(lambda: [rate()])
+    rate()
+    clock.tick(8)
+    offer()
+    clock.tick(4)
+    assert cache.add("rate", 1.2)
+    assert "offer" not in cache
+
+
 def test_an_evicted_part_ends_nothing(cache, clock):
     site = Menu(cache, 1)
     site.home(1)
