@@ -178,19 +178,25 @@ def test_an_untrusted_value_is_not_served_because_a_new_one_arrives_during_the_l
             return node.cached(key="role:ada", partition_ttl=1)(lambda: "admin")()
         return node.namespace("role", partition_ttl=1).get("ada")
 
+    def store(node, value):
+        if way == "function":
+            node.cached(key="role:ada")(lambda: None).put(value)
+        else:
+            node["role:ada"] = value
+
     def role_while_it_changes(node):
         cuts = PartitionTtl._cuts
 
         def cuts_after_a_write(partition):  # a follower waits for its replica here
             monkeypatch.undo()
-            node["role:ada"] = "guest"
+            store(node, "guest")
             return cuts(partition)
 
         monkeypatch.setattr(PartitionTtl, "_cuts", cuts_after_a_write)
         return role(node)
 
     with Simulation(itself, 2) as sim:
-        sim.call("set", "role:ada", "admin", at="node-1")
+        sim.call(store, "admin", at="node-1")
         assert sim.call(role, at="node-1") == "admin"
         sim.fault("crash", "node-2", 2)
         sim.settle()
