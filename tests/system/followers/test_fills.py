@@ -1,5 +1,7 @@
 """A follower that gets no answer for the key of a fill leaves the decision to its replica."""
 
+import pytest
+
 from tests.system.followers.support import led
 from tests.unit.loading.test_fills import elsewhere, request
 
@@ -28,3 +30,18 @@ def test_a_fill_with_tags_is_dropped_while_the_replica_is_silent():
                 follower.set("plain", "row")
         assert follower.wait_replicated(timeout=30).ok
         assert dict(replica) == {"plain": "row"}
+
+
+@pytest.mark.parametrize("was_deleted_before", [False, True])
+def test_the_short_path_stores_a_fill_only_if_its_key_was_not_removed(was_deleted_before):
+    keys = ["calm", "deleted", "replaced"]
+    with led() as (replica, follower):
+        replica.delete_many(keys if was_deleted_before else [])
+        assert follower.wait_replicated(timeout=30).ok
+        with request():
+            assert [follower.get(key) for key in keys] == [None] * 3
+            elsewhere(follower.delete, "deleted")
+            elsewhere(follower.set, "replaced", "theirs")
+            assert [follower.set(key, "row") is not None for key in keys] == [True, False, True]
+        assert follower.wait_replicated(timeout=30).ok
+        assert dict(replica) == {"calm": "row", "replaced": "row"}
