@@ -9,7 +9,7 @@ its own, and one of `post_delete` would make Django load each row of a bulk dele
 import functools
 from collections.abc import Callable, Iterable
 from contextvars import ContextVar
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from django.conf import settings
 from django.core.cache import caches
@@ -23,21 +23,21 @@ from crdtcache.contrib._shared.internals import loads_of
 from crdtcache.errors import ArgumentTypeError
 from crdtcache.loading.loader_api import LoaderApi
 from crdtcache.loading.transactions.django_hooks import follow_django, transaction_of
-from crdtcache.loading.transactions.tables import RowTags, Table, Tables
+from crdtcache.loading.transactions.tables import DeclaredTable, DeclaredTables, RowTags
 from crdtcache.process.wait import now
 
 _LOADED: Final = "crdtcache_loaded"  # on `Model._state`: the time, names and values of the object's last load or save
 
-_tables: Final = Tables()
+_tables: Final = DeclaredTables()
 
-type _Handler = Callable[[Table, str, Any], bool]
+type _Handler = Callable[[DeclaredTable, str, Any], bool]
 
 #: While one object is saved or deleted, it gets each changed table with the statement and its parameters. It returns
 #: whether that write concerns only this object, and is taken care of.
 _of_one_object: Final[ContextVar[_Handler | None]] = ContextVar("crdtcache_of_one_object", default=None)
 
 
-def invalidate_on_commit(model: type[Any], *, tags: RowTags | None = None, alias: str = "default") -> None:
+def invalidate_on_commit(model: Any, *, tags: RowTags | None = None, alias: str = "default") -> None:
     """End the cached results and pages that have read the table of `model`, whenever this program changes it.
 
     Call it in `models.py` or `AppConfig.ready`, so that commands and workers run it too.
@@ -55,7 +55,7 @@ def invalidate_on_commit(model: type[Any], *, tags: RowTags | None = None, alias
     _tables.add(table)
 
 
-class _ModelTable(Table):
+class _ModelTable(DeclaredTable):
     def __init__(self, model: Any, tags: RowTags | None, alias: str) -> None:
         super().__init__(model, model._meta.db_table, tags)
         self._alias = alias
@@ -68,7 +68,7 @@ class _ModelTable(Table):
         meta = self.model._meta
         links = [field.remote_field for field in meta.many_to_many]
         links += [each for each in meta.related_objects if each.many_to_many] if meta.apps.models_ready else []
-        throughs = [link.through for link in links if isinstance(link.through, type)]
+        throughs: list[Any] = [link.through for link in links if isinstance(link.through, type)]
         return [each._meta.db_table for each in (self.model, *meta.all_parents, *throughs)]
 
     def tag_prefix(self) -> str | None:
@@ -106,7 +106,7 @@ def _remember_loads(model: Any) -> None:
     get_state = model.__getstate__
 
     @functools.wraps(from_db)
-    def remembering(kind: type, database: str, names: Any, values: Any, **options: Any) -> Any:
+    def remembering(kind: Any, database: str, names: Any, values: Any, **options: Any) -> Any:
         row = from_db(kind, database, names, values, **options)
         row._state.crdtcache_loaded = now(), names, values
         return row
@@ -117,7 +117,7 @@ def _remember_loads(model: Any) -> None:
         return state
 
     vars(remembering)["crdtcache_remembers"] = True
-    model.from_db = classmethod(remembering)
+    model.from_db = classmethod(cast("Any", remembering))
     model.__getstate__ = without_load
 
 
@@ -138,7 +138,7 @@ def _with_values(row: Any, database: str, values: dict[str, Any]) -> Any:
     return other
 
 
-def _former_tags(tables: list[Table], row: Any, database: str) -> dict[Table, set[str]]:
+def _former_tags(tables: list[DeclaredTable], row: Any, database: str) -> dict[DeclaredTable, set[str]]:
     """The tags that the row of an object has in the database, for the `tables` that know them."""
     loaded_s, values = _as_loaded(row, database)
     knowing = [table for table in tables if values and table.trusts(row.pk, loaded_s)]
@@ -168,7 +168,9 @@ def _saving(save_table: Callable[..., bool]) -> Callable[..., bool]:
     return saving
 
 
-def _note_save(tables: list[Table], row: Any, database: str, fields: Any, former: dict[Table, set[str]] | None) -> None:
+def _note_save(
+    tables: list[DeclaredTable], row: Any, database: str, fields: Any, former: dict[DeclaredTable, set[str]] | None
+) -> None:
     """`fields` are the `update_fields`. `former` is None for a new row."""
     transaction = transaction_of(connections[database])
     values = _as_saved(row, database, fields) if any(table.tags for table in tables) else {}
@@ -201,7 +203,7 @@ def _deleting(delete: Callable[..., object]) -> Callable[..., object]:
         former, key = _former_tags(tables, row, database), row.pk
         own = [row._meta.pk.get_db_prep_value(key, connections[database])] if former else []
 
-        def handles(table: Table, sql: str, parameters: Any) -> bool:
+        def handles(table: DeclaredTable, sql: str, parameters: Any) -> bool:
             """Take the delete of the row and of its links. A cascade to other rows has other parameters."""
             is_own = table in former and sql.startswith("DELETE") and sql.endswith(" IN (%s)") and [*parameters] == own
             if is_own:

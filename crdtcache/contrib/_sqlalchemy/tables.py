@@ -17,14 +17,14 @@ from crdtcache.contrib._shared.internals import loads_of
 from crdtcache.errors import ArgumentTypeError
 from crdtcache.loading.loader_api import LoaderApi
 from crdtcache.loading.transactions.sqlalchemy_hooks import transaction_of
-from crdtcache.loading.transactions.tables import RowTags, Table, Tables, may_be_loading
+from crdtcache.loading.transactions.tables import DeclaredTable, DeclaredTables, RowTags, may_be_loading
 from crdtcache.loading.transactions.tracking import Transaction
 from crdtcache.process.wait import now
 from crdtcache.values.libraries import is_mapped
 
 _FLUSH: Final = "_crdtcache_flush"  # a connection has its mapper and transaction, while a flush writes single objects
 
-_tables: Final = Tables()
+_tables: Final = DeclaredTables()
 
 
 def declare(node: object, model: Any, tags: RowTags | None) -> None:
@@ -42,7 +42,7 @@ def declare(node: object, model: Any, tags: RowTags | None) -> None:
     _tables.add(table)
 
 
-class _MappedTable(Table):
+class _MappedTable(DeclaredTable):
     def __init__(self, cache: LoaderApi, model: Any, tags: RowTags | None) -> None:
         self._mapper = sqlalchemy.inspect(model)
         super().__init__(model, self._mapper.tables[0].name, tags)

@@ -43,10 +43,10 @@ _PLAIN_WRITE: Final = re.compile(
 )
 
 #: The tables that each run has read, and each request outside of any run.
-_read_by: Final[weakref.WeakKeyDictionary[object, set[Table]]] = weakref.WeakKeyDictionary()
+_read_by: Final[weakref.WeakKeyDictionary[object, set[DeclaredTable]]] = weakref.WeakKeyDictionary()
 
 
-class Table:
+class DeclaredTable:
     """One declaration. A subclass for each ORM finds its cache, and the names of its tables."""
 
     def __init__(self, model: Any, name: str, tags: RowTags | None) -> None:
@@ -148,14 +148,14 @@ class Table:
             log.exception("the results that have read %s could not be invalidated", self.model.__name__)
 
 
-class Tables:
+class DeclaredTables:
     """The declarations for one ORM. They learn from the text of a statement whether it concerns them."""
 
     def __init__(self) -> None:
-        self.declared: list[Table] = []
+        self.declared: list[DeclaredTable] = []
         self._concerned = functools.lru_cache(maxsize=1_024)(self._find_concerned)
 
-    def add(self, table: Table) -> None:
+    def add(self, table: DeclaredTable) -> None:
         """Add a declaration."""
         self.declared.append(table)
         self.refresh()
@@ -164,7 +164,7 @@ class Tables:
         """Ask the declarations for their tables again, because a new model may have added one."""
         self._concerned.cache_clear()
 
-    def changed_by(self, sql: str) -> Collection[Table]:
+    def changed_by(self, sql: str) -> Collection[DeclaredTable]:
         """Note the tables that a statement reads, and return those that it may change."""
         read, changed = self._concerned(sql)
         if read and may_be_loading():
@@ -172,7 +172,7 @@ class Tables:
                 table.note_read()
         return changed
 
-    def _find_concerned(self, sql: str) -> tuple[list[Table], list[Table]]:
+    def _find_concerned(self, sql: str) -> tuple[list[DeclaredTable], list[DeclaredTable]]:
         named = self._named_in(sql)
         if (plain := _PLAIN_WRITE.match(sql)) is not None and ";" not in sql:
             return named, self._named_in(plain[1])
@@ -180,7 +180,7 @@ class Tables:
             return self.declared, self.declared
         return named, named if may_write(sql) else []
 
-    def _named_in(self, sql: str) -> list[Table]:
+    def _named_in(self, sql: str) -> list[DeclaredTable]:
         """The last word of a name stands for it, whatever its schema and its quotes are."""
         words = set(_WORD.findall(sql.lower()))
         return [

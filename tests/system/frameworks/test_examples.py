@@ -97,7 +97,7 @@ USED = {  # page, a part of the example -> code that uses it; a peer has "known"
         assert [each.get("/credits").json() for each in (ada, bob, ada, bob)] == [10, 20] * 2
         assert load_user.cache_info().hits == 2
         with engine.begin() as connection:
-            connection.exec_driver_sql("update user set credits = credits + 100")
+            connection.connection.execute("update user set credits = credits + 100")  # unseen, as by another program
         ada.post("/charge")
         assert [each.get("/credits").json() for each in (ada, bob)] == [109, 20]
         engine.dispose()

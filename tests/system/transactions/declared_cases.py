@@ -19,12 +19,12 @@ Product, Shop = shop.Product, shop.Shop
 @contextmanager
 def ending(*shops):
     """The block ends the lists of just these shops, and leaves no result outdated."""
-    for cached, _ in shop.TWINS:
+    for cached, _ in shop.CALLS:
         cached()
     yield
     ended = tuple(each for each in (1, 2, 3) if shop.cached_of_shop.key(each) not in shop.node())
     assert ended == shops, ended
-    for cached, plain in shop.TWINS:
+    for cached, plain in shop.CALLS:
         assert cached() == plain()
 
 

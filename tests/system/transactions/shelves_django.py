@@ -94,8 +94,8 @@ def first_two():
     return cached_of_shop(1) + cached_of_shop(2)
 
 
-#: Each cached call, and its twin without the cache.
-TWINS = [
+#: Each cached call, and the same one without the cache.
+CALLS = [
     *((lambda shop=shop: cached_of_shop(shop), lambda shop=shop: of_shop(shop)) for shop in (1, 2, 3)),
     (cached(ttl="1h", key="labelled")(labelled), labelled),
     (cached(ttl="1h", key="total")(total), total),

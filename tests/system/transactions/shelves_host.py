@@ -30,7 +30,7 @@ def join():
 def read():
     def call_all():
         while not resting.wait(0.001):
-            for cached, _ in shop.TWINS:
+            for cached, _ in shop.CALLS:
                 cached()
 
     resting.clear()
@@ -48,7 +48,7 @@ def write(seed):
             for _ in range(draw.randint(1, 3)):
                 with suppress(Undo), writer.savepoint():
                     writer.change()
-                    draw.choice(shop.TWINS)[0]()  # it sees rows that may be rolled back
+                    draw.choice(shop.CALLS)[0]()  # it sees rows that may be rolled back
                     undo_sometimes(draw)
                 resting.wait(0.003)  # the readers still see the former rows
             undo_sometimes(draw)
@@ -67,7 +67,7 @@ def rest():
 
 
 def differences():
-    pairs = [(cached(), plain()) for cached, plain in shop.TWINS]
+    pairs = [(cached(), plain()) for cached, plain in shop.CALLS]
     return [repr(pair) for pair in pairs if json.dumps(pair[0]) != json.dumps(pair[1])]
 
 

@@ -80,7 +80,7 @@ def first_two():
     return cached_of_shop(1) + cached_of_shop(2)
 
 
-TWINS = [
+CALLS = [
     *((lambda shop=shop: cached_of_shop(shop), lambda shop=shop: of_shop(shop)) for shop in (1, 2, 3)),
     (cache.cached(ttl="1h", key="labelled")(labelled), labelled),
     (cache.cached(ttl="1h", key="total")(total), total),

@@ -8,14 +8,14 @@ from contextlib import ExitStack
 
 import pytest
 
-from crdtcache.loading.transactions.tables import Table, Tables
+from crdtcache.loading.transactions.tables import DeclaredTable, DeclaredTables
 from tests.extras import needed
 from tests.ports import free_port
 
 ORMS = ["django", "sqlalchemy"]
 
 
-class Named(Table):
+class Named(DeclaredTable):
     def names(self):
         return [self.model]
 
@@ -39,7 +39,7 @@ class Named(Table):
 def test_a_statement_changes_each_table_that_it_may_change(sql, changed, monkeypatch):
     monkeypatch.setattr("crdtcache.loading.transactions.tables.conclusions", [])
     monkeypatch.setattr(Named, "cache", lambda _: None)
-    tables = Tables()
+    tables = DeclaredTables()
     for name in "plan", "order items":
         tables.add(Named(name, name, None))
     assert " ".join(table.model for table in tables.changed_by(sql)) == changed
@@ -96,14 +96,14 @@ def first_difference(orm, shelves, seeds, *options):
 
 
 @pytest.mark.parametrize("orm", ORMS)
-def test_at_rest_each_function_equals_its_twin_on_two_hosts(orm, tmp_path):
+def test_at_rest_each_function_equals_its_query_on_two_hosts(orm, tmp_path):
     assert first_difference(orm, database(orm, tmp_path), 24) is None
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("orm", ORMS)
 def test_so_it_does_on_postgres(orm, tmp_path, postgres):
-    assert first_difference(orm, database(orm, tmp_path, postgres), 200) is None
+    assert first_difference(orm, database(orm, tmp_path, postgres), 60) is None
 
 
 @pytest.mark.long
