@@ -6,12 +6,12 @@ count neither for the time nor for the errors of that run. And Django refuses a 
 
 import sys
 from collections.abc import Iterable
-from itertools import chain
+from itertools import chain, islice
 from typing import Any, Final
 
 _MOST_LEVELS: Final = 4  # as in a batch whose results are dicts with lists of querysets
+_MOST_MEMBERS: Final = 1_000  # of each level; more are rows, which would cost as much to search as to encode
 _SEQUENCES: Final = (list, tuple)
-_MAPPINGS: Final = (dict, frozendict)
 
 
 def fetch_rows(value: object) -> None:
@@ -35,24 +35,26 @@ def _querysets_in(value: object) -> list[Any]:
     found: list[Any] = []
     level = [value]
     for _ in range(_MOST_LEVELS):
-        # Look at each class only once, because a result may have many thousand rows.
         kinds = set(map(type, level))
         if querysets := {kind for kind in kinds if issubclass(kind, queryset_class)}:
             found += [each for each in level if type(each) in querysets]
         holders = set(filter(_is_holder, kinds))
         if not holders:
             break
-        level = [*chain.from_iterable(_members(each) for each in level if type(each) in holders)]
+        members = chain.from_iterable(_members(each) for each in level if type(each) in holders)
+        level = [*islice(members, _MOST_MEMBERS)]
     return found
 
 
 def _is_holder(kind: type) -> bool:
-    return issubclass(kind, (*_SEQUENCES, *_MAPPINGS)) or hasattr(kind, "__dataclass_fields__")
+    return issubclass(kind, (*_SEQUENCES, dict, frozendict)) or hasattr(kind, "__dataclass_fields__")
 
 
 def _members(holder: Any) -> Iterable[object]:
     if isinstance(holder, _SEQUENCES):
         return holder
-    if isinstance(holder, _MAPPINGS):
-        return holder.values()
+    if isinstance(holder, dict):
+        return dict.values(holder)  # a key may hide the method, if the keys are also attributes
+    if isinstance(holder, frozendict):
+        return frozendict.values(holder)
     return [getattr(holder, name, None) for name in holder.__dataclass_fields__]

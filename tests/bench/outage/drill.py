@@ -25,7 +25,7 @@ PATHS = [f"/{route}/{item}" for route in ("row", "page-of-a-row", "page-for-read
 FAULTS = ("refusing", "silent", "full")
 _CLIENTS = 16
 _CALM_S = 6  # longer than the TTL
-_PATIENCE_S = 120
+_TIMEOUT_S = 120
 
 
 class Outage(NamedTuple):
@@ -69,7 +69,7 @@ class Host:
         stack.callback(self.kill)
 
     def connect(self) -> http.client.HTTPConnection:
-        return http.client.HTTPConnection("127.0.0.1", self.port, timeout=_PATIENCE_S)
+        return http.client.HTTPConnection("127.0.0.1", self.port, timeout=_TIMEOUT_S)
 
     def is_ready(self) -> bool:
         with suppress(ConnectionError), closing(self.connect()) as connection:
@@ -136,7 +136,7 @@ def outages(seconds: float, faults=FAULTS) -> Iterator[Outage]:
         names = ["eu-1", "eu-2", "us-1", "us-2"]
         hosts = [Host(stack, *each, database) for each in zip(names, in_production(folder, 4), strict=True)]
         for host in hosts:
-            eventually(host.is_ready, _PATIENCE_S)
+            eventually(host.is_ready, _TIMEOUT_S)
         yield from _under_load(hosts, database, seconds, faults)
         hosts.pop().kill()
         yield from _under_load(hosts, database, seconds, faults)
@@ -145,13 +145,13 @@ def outages(seconds: float, faults=FAULTS) -> Iterator[Outage]:
 def _under_load(hosts: list[Host], database: Database, seconds: float, faults) -> Iterator[Outage]:
     with ExitStack() as stack:
         clients = Clients(stack, hosts, database)
-        eventually(clients.are_current, _PATIENCE_S)
+        eventually(clients.are_current, _TIMEOUT_S)
         for fault in faults:
             rate_before = clients.rate(max(_CALM_S, seconds / 3))
             with getattr(database, fault)():
                 rate = clients.rate(seconds)
             ended_s = time.monotonic()
             database.publish()
-            eventually(clients.are_current, _PATIENCE_S)
+            eventually(clients.are_current, _TIMEOUT_S)
             failures, clients.failures = clients.failures, []
             yield Outage(fault, len(hosts), failures, rate_before, rate, max(0.0, clients.last_old_s - ended_s))
