@@ -20,6 +20,7 @@ a word now and then, so whatever follows the prefix of a session is shortened in
 'session:m…'
 """
 
+import ast
 import hashlib
 import re
 import secrets
@@ -54,6 +55,12 @@ _USUAL_SESSIONS: Final = (r"django\.contrib\.sessions\.(?=cache|$)", r"""(?i:ses
 _FIRST_PART: Final = re.compile(r"(?::\d+:)?+[^:]*:")
 # A key of several parts within a text. A URL and a template are none.
 _KEY_WITH_PARTS: Final = re.compile(r"""(?<![^\s'"(\[=])(?::\d+:)?[^\W\d][^\s:'"]*+:(?!//)[^\s'"{]++(?!{)""")
+# An exception that quotes a key, up to that key, and the key's `repr`: a text, a tuple or a number.
+_QUOTING_A_KEY: Final = re.compile(
+    r"""(\b(?:KeyError|CounterError|Lock\w*Error|NoAnswer|ValueError(?=..?.?Key ))(?:: |\("?)"""
+    r"""(?:[\w ]*(?:the lock|can win|the add of|Key) )?)"""
+    r"""(b?'(?:[^'\\]|\\.)*'|b?"(?:[^"\\]|\\.)*"|\([^)]*\)|-?\d+)"""
+)
 # Without a salt, a code of six digits could be found from its digest.
 _SALT: Final = secrets.token_bytes(16)
 
@@ -79,9 +86,20 @@ def first_part(key: object) -> str:
     return "#" + hashlib.blake2s(ascii(key).encode(), digest_size=3, key=_SALT).hexdigest()
 
 
-def for_log(text: str) -> str:
-    """A text that may name keys, with only their first parts, and without tokens."""
-    return str(without_tokens(_KEY_WITH_PARTS.sub(lambda key: first_part(key[0]), text)))
+def for_log(text: str, start: int = 0) -> str:
+    """A text that may name keys, with only their first parts, and without tokens. Before `start`, it is code."""
+    if start == len(text):
+        return text
+    text = _QUOTING_A_KEY.sub(lambda found: found[1] + repr(first_part(_key_of(found[2]))), text)
+    shortened = _KEY_WITH_PARTS.sub(lambda key: first_part(key[0]), text[start:])
+    return text[:start] + str(without_tokens(shortened))
+
+
+def _key_of(quoted: str) -> object:
+    try:
+        return ast.literal_eval(quoted)
+    except ValueError, SyntaxError:  # a tuple with a date, for example
+        return quoted.encode(errors="replace")
 
 
 def without_tokens(key: Any) -> Any:

@@ -8,12 +8,13 @@ import uuid
 
 import pytest
 
-from crdtcache import CounterError, LockError, Node
+from crdtcache import CounterError, LockError, NoAnswer, Node
 from crdtcache.telemetry import redaction
 from crdtcache.telemetry.redaction import first_part, for_log, without_tokens
 from crdtcache.telemetry.usage.key_groups import group_of
 from crdtcache.telemetry.usage.overview import learn_session_prefixes
 from crdtcache.telemetry.usage.span_names import span_name
+from crdtcache.testing import FakeClock
 
 TOKEN = "k3j2h4k5j6h7q8w9e0r1t2y3u4i5o6p7"
 KINDS = {
@@ -123,7 +124,13 @@ def test_the_log_shows_a_digest_of_a_key_in_one_part(key):
 @pytest.mark.parametrize("key", ["48151623", 48151623, "otp:grace hopper:48151623", ("otp", "grace", 48151623)])
 @pytest.mark.parametrize(
     "error_of",
-    [KeyError, lambda key: CounterError(f"{key!r} has tags"), lambda key: LockError(f"the lock {key!r} has expired")],
+    [
+        KeyError,
+        lambda key: CounterError(f"{key!r} has tags"),
+        lambda key: LockError(f"the lock {key!r} has expired"),
+        lambda key: NoAnswer(f"no ready replica has decided the add of {key!r}"),
+        lambda key: ValueError(f"Key {key!r} not found"),  # of Django's incr
+    ],
 )
 def test_a_logged_exception_quotes_no_whole_key(caplog, key, error_of):
     logging.getLogger("crdtcache").error("it has failed", exc_info=error_of(key))
@@ -136,3 +143,15 @@ def test_a_logged_exception_quotes_no_whole_key(caplog, key, error_of):
 @pytest.mark.parametrize("text", ["key='user:{id}'", "see https://example.com/a", "at 12:30", "10.0.0.7:5432", "a: b"])
 def test_the_log_keeps_what_is_no_key(text):
     assert for_log(text) == text
+
+
+@pytest.mark.parametrize("key", ["481516", "otp:{ada}:481516", "otp:grace hopper:481516"])
+def test_the_warning_of_a_stale_result_quotes_no_whole_key(caplog, key):
+    clock = FakeClock()
+    codes = {key: "valid"}
+    load = Node(clock=clock).cached(key="code", ttl=1, stale_ttl=60, stale_on=KeyError)(lambda: codes.pop(key))
+    load()
+    clock.advance(2)
+    assert load() == "valid"
+    assert first_part(key) in caplog.text
+    assert "481516" not in caplog.text
