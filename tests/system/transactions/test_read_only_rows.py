@@ -267,3 +267,36 @@ def test_an_async_session_changes_what_another_session_has_just_loaded_or_insert
 
     in_async_session(engine, charge)
     assert saved(session, "select credits from user where id <> 2 order by id") == [(109,), (29,)]
+
+
+@pytest.mark.parametrize("teardown", ["teardown_request", "teardown_appcontext"])
+def test_a_teardown_of_flask_does_not_pass_over_the_change_of_a_copy(session, ada, teardown):
+    app = needed("flask").Flask(__name__)
+    app.get("/", endpoint="charge")(lambda: setattr(ada, "credits", 9) or "charged")
+    getattr(app, teardown)(lambda _: session.commit())
+    with pytest.raises(ConfigError, match=r"cannot save the change of User\.credits"):
+        app.test_client().get("/")
+
+
+def test_a_change_that_only_shows_a_copy_fails_no_later_request_or_job_of_flask(session, ada):
+    app = needed("flask").Flask(__name__)
+    app.get("/", endpoint="show")(lambda: setattr(ada, "credits", 0) or "shown")
+    app.post("/", endpoint="commit")(lambda: session.commit() or "saved")
+    with app.app_context():
+        assert [app.test_client().open("/", method=each).text for each in ("GET", "POST")] == ["shown", "saved"]
+        ada.credits = 1
+    with app.app_context():
+        session.commit()
+
+
+def test_a_change_of_a_copy_fails_only_its_own_task_of_celery(session, ada):
+    @needed("celery").Celery(set_as_current=False).task(shared=False)
+    def work(*, changes, commits):
+        if changes:
+            ada.credits -= 1
+        if commits:
+            session.commit()
+
+    steps = [{"changes": True, "commits": False}, {"changes": False, "commits": True}]
+    assert [work.apply(kwargs=each).state for each in steps] == ["SUCCESS", "SUCCESS"]
+    assert isinstance(work.apply(kwargs={"changes": True, "commits": True}).result, ConfigError)
