@@ -9,7 +9,7 @@ from crdtcache.process import request_scope
 def serving(request):
     """`request` is a method, a WSGI environ or an ASGI scope."""
     scope = request_scope.begin({"method": request} if isinstance(request, str) else dict(request), serving)
-    scope.results = None  # it renders no page, even if an earlier test of this process has cached one
+    scope.reads = None  # it renders no page, even if an earlier test of this process has cached one
     try:
         yield
     finally:

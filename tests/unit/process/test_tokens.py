@@ -151,7 +151,7 @@ def test_the_warning_of_a_stale_result_quotes_no_whole_key(caplog, key):
     codes = {key: "valid"}
     load = Node(clock=clock).cached(key="code", ttl=1, stale_ttl=60, stale_on=KeyError)(lambda: codes.pop(key))
     load()
-    clock.advance(2)
+    clock.tick(2)
     assert load() == "valid"
     assert first_part(key) in caplog.text
     assert "481516" not in caplog.text
