@@ -24,7 +24,7 @@ class _TagReader(Protocol):
     def prefetched[T](self, keys: Iterable[T], stored: Callable[[T], object]) -> Iterable[T]: ...
 
 
-class _Sorted(NamedTuple):
+class _SortedList(NamedTuple):
     """The tag versions of one list, by how they are checked."""
 
     #: The versions of the entries that were valid, for the C code.
@@ -49,7 +49,7 @@ def is_local(state: NodeState, shared: TagVersion, has_entry: Callable[[Key], ob
     return True
 
 
-def _shows(state: NodeState, found: _Sorted) -> bool:
+def _shows(state: NodeState, found: _SortedList) -> bool:
     return not found.exact or (state.fast_path is not None and state.fast_path.shows_tags(found.exact))
 
 
@@ -59,7 +59,7 @@ class CheckedLists:
     def __init__(self, state: NodeState, reader: _TagReader) -> None:
         self._state = state
         self._reader = reader
-        self._sorted: dict[TagVersion, _Sorted] = state.sorted_lists
+        self._sorted: dict[TagVersion, _SortedList] = state.sorted_lists
         self._bytes = 0
         #: A revision of the replica, and the lists that are valid in it.
         self._valid: tuple[object, set[TagVersion]] = (None, set())
@@ -92,7 +92,7 @@ class CheckedLists:
             self._valid = revision, valid
         return valid
 
-    def _sorted_of(self, shared: TagVersion) -> _Sorted:
+    def _sorted_of(self, shared: TagVersion) -> _SortedList:
         has_native = self._state.fast_path is not None
         wall_ms = self._state.wall_ms()
         found = self._sorted.get(shared)
@@ -101,7 +101,7 @@ class CheckedLists:
             return found
         listed = listed_in(self._reader.find(list_key(shared)))
         if not listed:
-            return _Sorted((), (NO_LIST,), ())
+            return _SortedList((), (NO_LIST,), ())
         exact, others = [], []
         for each in self._reader.prefetched([each for each in listed if not is_shared(each)], itemgetter(0)):
             entry = self._reader.tag_here(each[0], wall_ms) if has_native else None
@@ -113,5 +113,5 @@ class CheckedLists:
         if self._bytes > _MOST_BYTES:
             self._sorted.clear()
             self._bytes = 0
-        found = self._sorted[shared] = _Sorted((*exact,), (*others,), (*filter(is_shared, listed),))
+        found = self._sorted[shared] = _SortedList((*exact,), (*others,), (*filter(is_shared, listed),))
         return found
