@@ -5,6 +5,8 @@ A kind is a generator. It makes its entries, yields, changes them on the host `h
 
 from time import sleep, time
 
+from crdtcache.core.entry import is_pinned
+from crdtcache.node import assembly_of
 from tests.swarm.tours.guide import node, sessions
 
 
@@ -112,9 +114,8 @@ def _pins(tour, key):
     tour.here.task(node.set(f"{key}:pinned", 1, ttl="1h", pin=True))
 
     def check(worker):
-        function = tour.cached(key=f"{key}:{{item}}")
-        worker.task(function.cache_clear())  # afterwards it serves only what is still pinned
-        tour.expect(worker.task(function.peek("pinned")), 1)
+        tour.expect(worker.task(node.get(f"{key}:pinned")), 1)
+        tour.expect(worker.task(lambda service: is_pinned(assembly_of(service.node).reader.visible(f"{key}:pinned"))))
         tour.expect(worker.post(redeem), False)
 
     yield check

@@ -410,7 +410,8 @@ def a_result_from_a_lagging_one_ends_with_the_lag(tour):
 
 
 def a_written_result_is_stored_only_after_its_success(tour):
-    price = tour.cached()
+    # Unlike `tour.query`, it has no optional parameter, whose tag a writer without this reader could not tell.
+    price = in_each_worker(lambda service: service.node.cached(ttl="1h", key=f"{tour.key}:{{item}}")(lambda item: None))
     save = in_each_worker(lambda service: service.node.writes(f"{tour.key}:{{item}}", ttl="1h")(tour.query))
 
     def transaction(service):
