@@ -26,10 +26,12 @@ from crdtcache.core.entry import AS_OF, DEAD, EXPIRES, STAMP, STATE, VALUE, Entr
 from crdtcache.tuning import Tuning
 
 LOAD: Final = STEP - 1
-#: The process of this fill knew no recent change of the key.
-FILL: Final = LOAD - 2
+_FILL_OF_0_14: Final = LOAD - 2
 FILL_AFTER_CHANGE: Final = LOAD - 4
 SAVE: Final = LOAD - 6
+#: The process of this fill knew no recent change of the key. It is the mark of a save, at the very end of a
+#: millisecond. A node of 0.14.0 takes any other mark for the trace of a delete, and drops its own fill of the key.
+FILL: Final = (1 << COUNTER_BITS) - STEP + SAVE
 
 _DEFAULTS: Final = Tuning()
 
@@ -157,7 +159,7 @@ def as_of_fill(missed: Moment, replaced: Entry | None, max_drift_ms: int) -> int
     changed = 0 if replaced is None else changed_at(replaced)
     knows_a_change = stamp_ms(max(missed.began, changed)) > missed.wall_ms - max_drift_ms
     earliest = max(changed, without_kind(max(missed.began, just_before(missed.wall_ms))))
-    return marked(earliest, FILL_AFTER_CHANGE if knows_a_change else FILL)
+    return marked(earliest, FILL_AFTER_CHANGE if knows_a_change else FILL % STEP)
 
 
 def as_of_save(replaced: Entry, began: int) -> int:
@@ -188,7 +190,7 @@ class Write(Enum):
     ADD = auto()
 
 
-_OF_MARK: Final = {FILL: Write.FILL, FILL_AFTER_CHANGE: Write.FILL, SAVE: Write.SAVE}
+_OF_MARK: Final = {FILL: Write.FILL, FILL_AFTER_CHANGE: Write.FILL, _FILL_OF_0_14: Write.FILL, SAVE: Write.SAVE}
 _OF_SET: Final = (Write.PLAIN, Write.FILL, Write.SAVE)
 
 
@@ -198,11 +200,15 @@ def kind_of_write(entry: Entry, tuning: Tuning = _DEFAULTS) -> Write:
         return Write.PLAIN
     if is_pinned(entry):
         return Write.ADD
-    mark = entry[AS_OF] % STEP
+    mark = _mark_of(entry)
     if mark:
         return _OF_MARK.get(mark, Write.LOAD)
     is_recent = stamp_ms(entry[STAMP] - entry[AS_OF]) < tuning.load_ms()
     return Write.WRITE_THROUGH if is_recent else Write.ADD
+
+
+def _mark_of(entry: Entry) -> int:
+    return FILL if entry[AS_OF] % (1 << COUNTER_BITS) == FILL else entry[AS_OF] % STEP
 
 
 def is_dated_back(entry: Entry) -> bool:
@@ -217,7 +223,7 @@ def was_set(entry: Entry) -> bool:
 
 def is_unaware_of(fill: Entry, removed: int, max_drift_ms: int) -> bool:
     """Whether the process of `fill` did not know the removal at `removed`, which a slow clock may have dated early."""
-    if fill[AS_OF] % STEP != FILL or removed >= without_kind(fill[AS_OF]):
+    if _mark_of(fill) != FILL or removed >= without_kind(fill[AS_OF]):
         return False
     return changed_since(Moment(stamp_ms(fill[AS_OF])), removed, slow_clock_ms(max_drift_ms))
 
