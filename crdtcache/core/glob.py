@@ -20,6 +20,7 @@ def literal_start(pattern: str) -> str:
     return _ESCAPED.sub(r"\1", found[0]) if found else ""
 
 
+@lru_cache(4_096)
 def needed_text(pattern: str) -> str:
     """A text that all matches of `pattern` contain. Searching for it is much cheaper than matching.
 
