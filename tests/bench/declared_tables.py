@@ -3,18 +3,17 @@
     python -m tests.bench.declared_tables django '{"ENGINE": "django.db.backends.postgresql", "NAME": "empty"}'
     python -m tests.bench.declared_tables sqlalchemy postgresql+psycopg:///empty
 
-The database must be empty. A process with declarations and one without take turns, and each figure is the median
-ratio of their rounds. The hit of the second one has a tag that it names itself.
+The database must be empty. A process with declarations and one without take turns, and each figure compares
+their fastest rounds. The hit of the second one has a tag that it names itself.
 """
 
 import importlib
 import multiprocessing
 import os
-import statistics
 import sys
 import time
 
-ROUNDS, CALLS = 60, 20
+ROUNDS, CALLS = 150, 8
 
 
 def of_django(shop):
@@ -88,9 +87,8 @@ def main(orm, database):
         pipes.append(own)
     for name in names:
         rounds = [[pipe.send(name) or pipe.recv() for pipe in pipes] for _ in range(ROUNDS)]
-        plain_us = 1e6 * statistics.median(plain for plain, _ in rounds)
-        added = statistics.median(declared / plain for plain, declared in rounds) - 1
-        print(f"{name:20} {plain_us:8.1f} µs {added:+7.1%}")
+        plain_s, declared_s = map(min, zip(*rounds, strict=True))
+        print(f"{name:20} {1e6 * plain_s:8.1f} µs {declared_s / plain_s - 1:+7.1%}")
 
 
 if __name__ == "__main__":

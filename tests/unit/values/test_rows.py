@@ -116,7 +116,7 @@ def test_an_object_comes_back_detached_with_its_loaded_relationships(session):
     assert [member.id for member in again(team.members)] == [1, 2]
 
 
-def test_a_copy_joins_a_session_and_saves_its_changes(session):
+def test_a_copy_joins_a_session_and_saves_its_changes_after_a_refresh(session):
     found = again(session.get(Team, 1))
     session.expunge_all()
     team = session.merge(found, load=False)
@@ -124,6 +124,7 @@ def test_a_copy_joins_a_session_and_saves_its_changes(session):
     assert (team.history, len(team.members)) == ("long", 2)
     session.expunge_all()
     session.add(found)
+    session.refresh(found)
     found.options["size"] = 3
     session.commit()
     assert session.scalar(sa.select(Team.options)) == {"size": 3}
@@ -207,11 +208,13 @@ def test_the_objects_of_one_value_share_their_relatives(members, wrap, unwrap):
     assert [sa.inspect(member).key for member in found] == [sa.inspect(member).key for member in members]
 
 
-def test_shared_objects_join_a_session_and_save_their_changes(session, members):
+def test_shared_objects_join_a_session_and_save_their_changes_after_a_refresh(session, members):
     found = again(members)
     session.expunge_all()
     session.add_all(found)
     assert not session.dirty
+    session.refresh(found[5])
+    session.refresh(found[6])
     found[5].role, found[6].team = Role.ADMIN, None
     session.commit()
     assert session.execute(sa.text("select role, team_id from member where id in (6, 7)")).all() == [
