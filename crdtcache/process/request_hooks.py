@@ -1,18 +1,18 @@
 """Hooks the beginning and the end of a request, once for each framework, as soon as the program imports that.
 
-    Django      the signals `request_started` and `request_finished`
+    Django      the signals `request_started` and `request_finished`; for pages also `around_django_handler`
     Flask       the same, and `got_request_exception`
     Starlette   a wrapper around the call of an app, which also covers FastAPI
     Celery      the signals `task_prerun` and `task_postrun`; a task has no scope, and only notes its misses
 
 Any other framework gets its `request_scope` from our middleware.
 
-Decision: each framework is imported inside the function that hooks it. A `lazy import` would not do, because tools such
-as freezegun resolve all lazy names of a module.
+Decision: no framework is a `lazy import`, because tools such as freezegun resolve all lazy names of a module.
 """
 
 import functools
 from collections.abc import Awaitable, Callable
+from contextlib import AbstractContextManager
 from typing import Any, Final
 from weakref import WeakKeyDictionary
 
@@ -37,6 +37,23 @@ def follow_frameworks() -> None:
     when_imported("flask", _follow_flask)
     when_imported("starlette.applications", _follow_starlette)
     when_imported("celery.signals", _follow_celery)
+
+
+def around_django_handler(block: Callable[[Any], AbstractContextManager[object]]) -> None:
+    """Serve each request inside `block(request)`. No signal has that object before the first middleware gets it."""
+    kind = imported("django.core.handlers.base").BaseHandler
+    respond, arespond = vars(kind)["get_response"], vars(kind)["get_response_async"]
+
+    def get_response(handler: object, request: object) -> Any:
+        with block(request):
+            return respond.__get__(handler, type(handler))(request)  # a tracer's wrapper needs the binding
+
+    async def get_response_async(handler: object, request: object) -> Any:
+        with block(request):
+            return await arespond.__get__(handler, type(handler))(request)
+
+    kind.get_response = get_response
+    kind.get_response_async = get_response_async
 
 
 def _begin(request: Request | None, opener: object) -> None:

@@ -1,7 +1,6 @@
 """Notices which inputs the middleware of Django reads before a view runs (`hook_reads`).
 
-Decision: Django's handler is wrapped, because no signal has the request before the first middleware gets it. Headers
-and cookies are still parsed at their first use, since a middleware may change `META` before that.
+Decision: headers and cookies are still parsed at their first use, since a middleware may change `META` before that.
 """
 
 import functools
@@ -19,6 +18,7 @@ from crdtcache.contrib.responses.input_reads import InputReads
 from crdtcache.contrib.responses.request_keys import PEER
 from crdtcache.loading.routes.find_view import is_page
 from crdtcache.loading.routes.request_reads import ALL_HEADERS, header_reads_of, stop_counting
+from crdtcache.process.request_hooks import around_django_handler
 from crdtcache.process.request_scope import GET_OR_HEAD
 
 CSRF: Final = "CSRF_COOKIE"
@@ -73,27 +73,16 @@ def end_watch(request: Any) -> set[str]:
 @functools.cache
 def follow_handlers() -> None:
     """Watch each request from its first middleware until its page begins, or until its view proves to be no page."""
-    own = dict(vars(BaseHandler))
-
-    def call(name: str, handler: object, request: object) -> Any:
-        return own[name].__get__(handler, type(handler))(request)  # a tracer's wrapper needs the binding
-
-    def get_response(handler: object, request: object) -> Any:
-        with HookReads(request):
-            return call("get_response", handler, request)
-
-    async def get_response_async(handler: object, request: object) -> Any:
-        with HookReads(request):
-            return await call("get_response_async", handler, request)
+    around_django_handler(HookReads)
+    resolve = vars(BaseHandler)["resolve_request"]
 
     def resolve_request(handler: object, request: object) -> Any:
-        match = call("resolve_request", handler, request)
+        match = resolve.__get__(handler, type(handler))(request)  # a tracer's wrapper needs the binding
         if not _may_be_page(match.func):
             end_watch(request)
         return match
 
-    for method in (get_response, get_response_async, resolve_request):
-        setattr(BaseHandler, method.__name__, method)
+    BaseHandler.resolve_request = resolve_request
     for part in (vars(HttpRequest)["headers"], vars(WSGIRequest)["COOKIES"], vars(ASGIRequest)["COOKIES"]):
         part.func = functools.partial(_parse, part.name, part.func)
 
