@@ -8,7 +8,7 @@ import pytest
 
 from crdtcache import MISSING, Node
 from crdtcache.loading.refresh.caller_state import variables
-from crdtcache.loading.transactions.tracking import Transaction, current, has_written_or_locked
+from crdtcache.loading.transactions.tracking import Transaction, current
 from crdtcache.testing import FakeClock
 from tests.extras import needed
 from tests.system.transactions.serving import serving
@@ -75,6 +75,10 @@ def test_a_removal_is_repeated_when_the_connection_commits(engine, cache, price,
             sessions[way].commit()
         assert apart(price) == 7
     assert price() == 8
+
+
+def has_written_or_locked():
+    return any(each.is_dirty() or each.has_locked for each in current())
 
 
 def test_a_row_that_a_connection_rolls_back_is_not_stored(engine, price):
