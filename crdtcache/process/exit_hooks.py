@@ -54,8 +54,6 @@ class _LastExitHook:
 
     def __call__(self) -> None:
         self._called = True
-        if sys.implementation.name != "cpython":  # without reference counts, `__del__` may never run
-            _make_calls()
 
     def __del__(self) -> None:
         # Clean up only if the process is really exiting: a child of `multiprocessing` also frees this object at its

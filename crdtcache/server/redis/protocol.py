@@ -23,7 +23,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 hiredis: Any = None
-if getattr(sys, "_is_gil_enabled", lambda: True)():  # importing hiredis would turn the GIL on in a free-threaded Python
+if sys._is_gil_enabled():  # noqa: SLF001 - importing hiredis would turn the GIL on in a free-threaded Python
     with suppress(ImportError):  # pip install 'crdtcache[redis]'
         import hiredis
 

@@ -216,7 +216,7 @@ def _not_ended(data: bytes) -> bytes:
 
 def _python() -> str:
     """The interpreter of this process. Under uWSGI and mod_wsgi, `sys.executable` is the server."""
-    if Path(sys.executable or "").name.lower().startswith(("python", "pypy")):
+    if Path(sys.executable or "").name.lower().startswith("python"):
         return sys.executable
     return str(Path(sys.base_exec_prefix, "bin", f"python{sys.version_info.major}.{sys.version_info.minor}"))
 
