@@ -83,7 +83,8 @@ def _files(entries: list[os.DirEntry[str]], seen: set[str], empty: int = 0, *, i
         if not (os.path.isdir(folder) and (is_of_templates or folder.name.isidentifier())):  # noqa: PTH112
             continue
         inner = _entries(folder.path)
-        if _is_foreign(folder, {each.name for each in inner}) or (real := os.path.realpath(folder)) in seen:
+        is_foreign = not is_of_templates and _is_foreign(folder, {each.name for each in inner})
+        if is_foreign or (real := os.path.realpath(folder)) in seen:
             continue
         has_templates = is_of_templates or folder.name in _OF_TEMPLATES
         yield from _files(inner, seen | {real}, empty, is_of_templates=has_templates)

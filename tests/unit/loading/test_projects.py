@@ -33,6 +33,7 @@ def digest(tmp_path_factory, monkeypatch):
         "shop/taxes.py",
         "apps/billing/taxes.py",
         "templates/e-mails/order.txt",
+        "templates/uploads/list.html",
         "shop/pages/terms.html",
         "media/__init__.py",
     ],
