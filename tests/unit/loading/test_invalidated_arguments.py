@@ -1,5 +1,6 @@
 """A key has the exact arguments. An invalidation compares them less strictly, and needs no ignored ones."""
 
+from dataclasses import dataclass
 from datetime import date
 from uuid import UUID
 
@@ -86,3 +87,25 @@ def test_methods_and_batches_need_no_ignored_argument(node):
         assert list(node) == ["row:3"]
     Shop.rate("EUR")
     assert Shop.rate.invalidate(currency="EUR")
+
+
+@dataclass
+class Filter:
+    color: str
+
+
+def test_invalidate_takes_no_record_for_the_ignored_session():
+    cache = Node()
+
+    @cache.cached(ignore=["session"])
+    def products(session, wanted: Filter | None = None):
+        return [wanted is None]
+
+    with pytest.raises(TypeError, match="pass the arguments by name"):
+        products.invalidate(Filter("red"))
+    products(object(), Filter("red"))
+    assert products.invalidate(wanted=Filter("red"))
+
+    page = cache.cached(key="page:{number}", ignore=["settings"])(lambda settings, number=1: number)
+    page(Filter("red"))
+    assert page.invalidate(Filter("red"))  # it cannot be meant for the template
