@@ -8,7 +8,7 @@ import gc
 import sys
 from collections.abc import Iterable
 from itertools import chain, compress
-from typing import Any, Final
+from typing import Any, Final, cast
 from uuid import uuid4
 from weakref import WeakKeyDictionary
 
@@ -40,9 +40,9 @@ def _kind_of(kind: type) -> str:
     return next((_KINDS[name] for name in map(name_of, kind.__mro__) if name in _KINDS), "")
 
 
-def session_tokens(values: Iterable[Any]) -> list[str]:
+def session_tokens(values: Iterable[object]) -> list[str]:
     """For each session or connection among `values`, a text that no other one has in any process."""
-    sessions = [each for each in values if _kind_of(type(each)) in ("session", "connection")]
+    sessions = [each for each in values if _kind_of(cast("type", type(each))) in ("session", "connection")]
     return [_tokens.setdefault(each, uuid4().hex) for each in sessions]
 
 
@@ -67,14 +67,14 @@ def holders_in(*values: Iterable[Any]) -> list[object]:
     return objects and [*compress(objects, map(_kind_of, map(type, objects)))]
 
 
-def _maps_of(holder: Any) -> list[str]:
+def _maps_of(holder: object) -> list[str]:
     """Its different maps, of which a later one overrides an earlier."""
     maps = (options.get("schema_translate_map") for options in _options_of(holder))
     return list(dict.fromkeys(ascii(sorted(each.items(), key=ascii)) for each in maps if each))
 
 
 def _options_of(holder: Any) -> list[Any]:
-    kind = _kind_of(type(holder))
+    kind = _kind_of(cast("type", type(holder)))
     if kind == "registry":
         return _options_of(unless_failing(holder))  # it may have no session here, as outside a request
     if kind == "factory":
