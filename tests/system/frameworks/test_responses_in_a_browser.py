@@ -69,6 +69,7 @@ for (const path of ["/fastapi", "/flask"]) {
     await fetch(path, {method: "POST"});
     await look(() => frame.src = path);
     document.cookie = "user=bob";
+    void document.cookie;  // the write is asynchronous, and a read waits for it
     await look(() => frame.src = path);
 }
 </script>"""
