@@ -321,6 +321,17 @@ def test_in_a_partition_a_page_hits_for_as_long_as_its_result_does(serve, monkey
     assert shown(web) == (2, HIT)
 
 
+@inside_and_before
+def test_in_a_partition_a_page_hits_again_after_its_result_was_reloaded_unchanged(serve, monkeypatch):
+    shop = Shop(Node(clock=(clock := FakeClock())), {"tea": 1}, partition_ttl=5)
+    web = serve(shop.read, shop.cache)
+    assert statuses(web) == [MISS, HIT]
+    clock.tick(6)
+    begin_a_partition(monkeypatch)
+    statuses(web)
+    assert statuses(web) == [HIT, HIT]
+
+
 def test_the_stale_time_of_a_page_does_not_extend_the_partition_ttl_of_its_result(monkeypatch):
     options = {"stale_ttl": "1h", "stale_on": KeyError}
     shop = Shop(Node(clock=(clock := FakeClock())), {"tea": 1}, ttl=10, partition_ttl=5, **options)
