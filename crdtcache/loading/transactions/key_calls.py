@@ -58,6 +58,13 @@ class _KeyCalls:
         self.deleted = {own: key for own, key in deleted.items() if (self._cache, key) not in transaction.changes}
         return [self._repeat_deletes, self._repeat_clears] if transaction.wrote else []
 
+    def forget_if_full(self, transaction: Transaction, count: int) -> None:
+        """Forget the removals if a record has too high a `count`, because the session of a job may never end."""
+        if count >= MOST_BEFORE_A_WRITE and (transaction.autocommits or not transaction.wrote):
+            self.deleted.clear()
+            self.clears.clear()
+            self.written.clear()
+
     def may_remove(self, own: Key) -> bool:
         """Whether the end of the transaction may remove the present value of `own`."""
         return bool(self.clears) or own in self.deleted or own in self.copies
@@ -115,7 +122,10 @@ class _KeyCalls:
 def _calls_in(transaction: Transaction, cache: LoaderApi) -> _KeyCalls:
     if cache not in transaction.key_calls:
         transaction.key_calls[cache] = _KeyCalls(cache)
-    return cast("_KeyCalls", transaction.key_calls[cache])
+    calls = cast("_KeyCalls", transaction.key_calls[cache])
+    if calls.clears:
+        calls.forget_if_full(transaction, max(len(calls.clears), len(calls.written)))
+    return calls
 
 
 def _known_calls(cache: LoaderApi) -> list[_KeyCalls]:
@@ -137,9 +147,7 @@ def repeat_deletes(cache: LoaderApi, keys: Iterable[Any]) -> None:
         calls = _calls_in(transaction, cache)
         for own in deleted:
             calls.written.pop(own, None)
-        if len(calls.deleted) >= MOST_BEFORE_A_WRITE and (transaction.autocommits or not transaction.wrote):
-            calls.deleted.clear()
-            calls.written.clear()
+        calls.forget_if_full(transaction, len(calls.deleted))
         calls.deleted |= deleted
 
 
