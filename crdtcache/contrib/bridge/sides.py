@@ -16,6 +16,7 @@ from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.contrib._shared.internals import Internals
 from crdtcache.contrib.adapter import Adapter, time_to_live
 from crdtcache.core.entry import EXPIRES, GHOST, LIVE, LOADING, ORIGIN, STATE, Value, Version
+from crdtcache.core.order import Moment
 from crdtcache.core.table.budget import INDEX_BYTES, weight
 
 # Compare-and-set. ARGV: the expected bytes, the new bytes, the TTL in ms. "" means no key, or no TTL.
@@ -208,11 +209,11 @@ class NodeSide:
         """The bytes that `value` takes of `max_bytes`, at most. Raises as `encoded`."""
         return INDEX_BYTES + weight(self.key(name)) + weight(self.encoded(name, value))
 
-    def begin_load(self, name: str) -> int:
+    def begin_load(self, name: str) -> Moment:
         """Return the start time to pass to `end_load`, so that any change of the key in between beats the copy."""
         return self.internals.begin_load(self.key(name))
 
-    def end_load(self, name: str, value: Any, ttl: float | None, began: int) -> bool:
+    def end_load(self, name: str, value: Any, ttl: float | None, began: Moment) -> bool:
         """Store `value`, unless the key has changed since `began`. Returns whether it was stored."""
         stored = self.encoded(name, value)
         return self.internals.end_load(self.key(name), stored, time_to_live(ttl), began)

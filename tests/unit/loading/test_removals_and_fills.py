@@ -1,10 +1,13 @@
 """A removal beats a running fill or load even if no tombstone shows it, and nothing else drops a fill."""
 
+from functools import partial
+
 import pytest
 
 from crdtcache import Node
 from crdtcache.contrib._shared.internals import Internals
 from crdtcache.core.map.pattern_deletes import KeyPattern
+from crdtcache.loading.transactions.tracking import current
 from crdtcache.testing import FakeClock
 from tests.memory import MemoryCluster
 from tests.unit.loading.test_fills import elsewhere, fill, request
@@ -154,3 +157,31 @@ def test_a_pattern_ends_the_earlier_values_of_a_host_that_was_cut_off():
         cluster.heal()
         assert cluster.converged()
         assert dict(here) == dict(there) == dict.fromkeys(["other", "menu:later", "menu:added"], "kept")
+
+
+@pytest.mark.parametrize("patterns", [1, 100])
+def test_a_transaction_that_never_writes_remembers_only_so_many_clears_and_sets(monkeypatch, patterns):
+    monkeypatch.setattr("crdtcache.loading.transactions.key_calls.MOST_BEFORE_A_WRITE", 10)
+    cache = Node()
+    with cache.deferred():
+        [transaction] = current()
+        transaction.wrote = False  # as the session of a job that only reads
+        for number in range(100):
+            Internals(cache).clear_and_repeat(number % patterns, bool)
+            cache[f"row:{number}"] = number
+        [calls] = transaction.key_calls.values()
+        assert max(len(calls.clears), len(calls.written)) <= 10
+    assert len(cache) == 100
+
+
+@pytest.mark.parametrize("write", ["set", "delete", "put"])
+def test_an_adapter_counts_only_the_changes_after_the_start_of_its_load(write):
+    cache = Node()
+    internals = Internals(cache)
+    put = cache.cached(key="row")(lambda: 0).put
+    change = {"set": partial(cache.set, "row", 1), "delete": partial(cache.delete, "row"), "put": partial(put, 1)}
+    change[write]()
+    start = internals.begin_load("row")
+    assert not internals.has_changed("row", start)
+    change[write]()
+    assert internals.has_changed("row", start)
