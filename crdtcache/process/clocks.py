@@ -8,6 +8,7 @@ time stops while the machine is suspended, and wall time goes on. It would look 
 expired entries would be served until a peer confirms the time. So the time of a suspension is added.
 """
 
+import sys
 import time
 from collections.abc import Callable
 from functools import partial
@@ -21,8 +22,6 @@ from crdtcache.process.platforms import suspended_ns
 
 # Builds a `Reading` without its Python constructor, in a third of the time.
 _new_reading = tuple.__new__
-# In a tuple, because freezegun also replaces this function in the globals of all modules.
-_UNFROZEN = (time.monotonic_ns,)
 _PROCESS_FLAG = memoryview(same_process)  # type: ignore[arg-type]
 _TRUSTED_MS = 100
 _JUMP_NS = 100_000_000  # if wall and monotonic time drift apart by more, check whether the machine was suspended
@@ -34,7 +33,10 @@ def _monotonic_ns() -> int:
     All clock corrections are offsets from monotonic time, so they would be wrong by decades.
     """
     read = time.monotonic_ns
-    return _UNFROZEN[0]() if getattr(read, "__module__", "") == "freezegun.api" else read()
+    if getattr(read, "__module__", "") == "freezegun.api":
+        # This module cannot keep the real function, because a freeze may be what imports it: it resolves lazy names.
+        read = sys.modules["freezegun.api"].real_monotonic_ns
+    return read()
 
 
 class TimeSource(Protocol):

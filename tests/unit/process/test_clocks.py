@@ -1,5 +1,6 @@
 """The clocks of the system: a suspended machine is one whose process stalled, not one whose clock was set."""
 
+import runpy
 import time
 from types import SimpleNamespace
 
@@ -64,3 +65,10 @@ def test_a_corrected_clock_adds_its_correction_and_notices_a_jump():
     assert before.mono_ns <= reading.mono_ns <= after.mono_ns
     correction.state = offset_ms - 7_200_000, 0  # as if the wall clock had been two hours earlier until now
     assert clock.reading().wall_ms < after.wall_ms - 3_600_000
+
+
+def test_monotonic_time_stays_real_if_a_freeze_has_imported_the_module():
+    before_ns = time.monotonic_ns()
+    with freezegun.freeze_time("2020-01-01"):
+        read_ns = runpy.run_path(clocks.__file__)["_monotonic_ns"]()
+    assert before_ns <= read_ns <= time.monotonic_ns()
