@@ -300,3 +300,10 @@ def test_a_change_of_a_copy_fails_only_its_own_task_of_celery(session, ada):
     steps = [{"changes": True, "commits": False}, {"changes": False, "commits": True}]
     assert [work.apply(kwargs=each).state for each in steps] == ["SUCCESS", "SUCCESS"]
     assert isinstance(work.apply(kwargs={"changes": True, "commits": True}).result, ConfigError)
+
+
+def test_a_copy_can_be_cloned_into_a_new_row(session, ada):
+    orm.make_transient(ada)
+    ada.id = 7
+    session.add(ada)
+    assert saved(session, "select id, credits from user where id in (1, 7)") == [(1, 110), (7, 10)]
