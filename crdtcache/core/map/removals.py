@@ -14,6 +14,7 @@ from typing import Final
 
 import xxhash
 
+from crdtcache.core.bounded import remember
 from crdtcache.core.clock import stamp_ms
 from crdtcache.core.entry import Key, key_bytes
 
@@ -33,6 +34,8 @@ class Removals:
         self._kept_ms = LONGEST_FILL_MS + max_drift_ms
         #: The latest records, in the order in which they were noted.
         self.of_keys: OrderedDict[Key, int] = OrderedDict()
+        # For a key with several deletes, the one that has last lost to another. A gateway may still have to pass it on.
+        self._beaten: dict[Key, int] = {}
         # The earlier records of a bulk delete. They are slow to search, but take little memory.
         self._packed = bytearray()
         self._latest_packed = 0
@@ -41,13 +44,20 @@ class Removals:
         """Record that `key` was deleted at the stamp `removed`, if that is recent at the stamp `now`."""
         oldest_ms = stamp_ms(now) - self._kept_ms
         if stamp_ms(removed) >= oldest_ms:
-            self.of_keys[key] = max(removed, self.of_keys.pop(key, 0))
+            former = self.of_keys.pop(key, removed)
+            self.of_keys[key] = max(removed, former)
+            if former != removed:
+                remember(self._beaten, key, min(removed, former), _MOST_KEYS)
         if self._packed and stamp_ms(self._latest_packed) < oldest_ms:
             self._packed = bytearray()
         while self.of_keys and stamp_ms(next(iter(self.of_keys.values()))) < oldest_ms:
             self.of_keys.popitem(last=False)
         if len(self.of_keys) > _MOST_KEYS:
             self._pack(*self.of_keys.popitem(last=False))
+
+    def recent(self, key: Key) -> list[int]:
+        """The times of up to two recent deletes of `key`, the later one first."""
+        return [record[key] for record in (self.of_keys, self._beaten) if key in record]
 
     def latest(self, key: Key, since: int) -> int:
         """The time of the latest recorded delete of `key`, or 0. One that is not after `since` may be left out."""
