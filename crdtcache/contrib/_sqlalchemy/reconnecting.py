@@ -25,9 +25,13 @@ _READING_CALL: Final = re.compile(
 def leaves_state(sql: str) -> bool:
     """Whether `sql` changes a setting, or calls a function that may write."""
     changes_setting, may_write = _effects(sql)
+    return changes_setting or (may_write and not _is_in_cached_function())
+
+
+def _is_in_cached_function() -> bool:
+    """Such a function only reads, whichever SQL functions it calls."""
     runs = running()
-    is_of_cached_function = bool(runs) and runs[-1].is_load and not runs[-1].is_page  # which only reads
-    return changes_setting or (may_write and not is_of_cached_function)
+    return bool(runs) and runs[-1].is_load and not runs[-1].is_page
 
 
 @functools.lru_cache(maxsize=256)
