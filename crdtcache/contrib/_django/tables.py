@@ -14,15 +14,14 @@ from typing import Any, Final, cast
 from django.conf import settings
 from django.core.cache import caches
 from django.db import connections, router
-from django.db.backends.signals import connection_created
 from django.db.models import Model
 from django.db.models.signals import class_prepared
 
 from crdtcache.contrib._django.places import adapter_of, spell
 from crdtcache.contrib._shared.internals import loads_of
-from crdtcache.errors import ArgumentTypeError
+from crdtcache.errors import ArgumentTypeError, ConfigError
 from crdtcache.loading.loader_api import LoaderApi
-from crdtcache.loading.transactions.django_hooks import follow_django, transaction_of
+from crdtcache.loading.transactions.django_hooks import follow_django, transaction_of, wrappers
 from crdtcache.loading.transactions.tables import DeclaredTable, DeclaredTables, RowTags
 from crdtcache.process.wait import now
 
@@ -47,6 +46,8 @@ def invalidate_on_commit(model: Any, *, tags: RowTags | None = None, alias: str 
     """
     if not (isinstance(model, type) and issubclass(model, Model)) or model is Model or model._meta.abstract:
         raise ArgumentTypeError(f"invalidate_on_commit() got {model!r:.100}, and needs a model class with a table")
+    if alias not in settings.CACHES:
+        raise ConfigError(f"invalidate_on_commit() got alias={alias!r:.100}, which is not in CACHES")
     table = _ModelTable(model._meta.concrete_model, tags, alias)
     if not _tables.declared:
         _listen()
@@ -78,16 +79,9 @@ class _ModelTable(DeclaredTable):
 def _listen() -> None:
     follow_django()
     class_prepared.connect(_tables.refresh)
-    connection_created.connect(_watch)
-    for connection in connections.all(initialized_only=True):
-        _watch(connection)
+    wrappers.append(_execute)
     Model._save_table = _saving(Model._save_table)
     Model.delete = _deleting(Model.delete)
-
-
-def _watch(connection: Any, **_: object) -> None:
-    if _execute not in connection.execute_wrappers:
-        connection.execute_wrappers.insert(0, _execute)  # the end of a user's `execute_wrapper` pops the last one
 
 
 def _execute(execute: Callable[..., object], sql: object, parameters: Any, many: bool, context: Any) -> object:
@@ -103,6 +97,7 @@ def _execute(execute: Callable[..., object], sql: object, parameters: Any, many:
 
 def _remember_loads(model: Any) -> None:
     from_db = model.from_db.__func__
+    refresh = model.refresh_from_db
     get_state = model.__getstate__
 
     @functools.wraps(from_db)
@@ -111,6 +106,11 @@ def _remember_loads(model: Any) -> None:
         row._state.crdtcache_loaded = now(), names, values
         return row
 
+    @functools.wraps(refresh)
+    def refreshing(row: Any, *args: Any, **kwargs: Any) -> None:
+        refresh(row, *args, **kwargs)
+        _remember(row, row._state.db, args[1] if len(args) > 1 else kwargs.get("fields"))
+
     def without_load(row: Any) -> Any:
         state = get_state(row)
         vars(state["_state"]).pop(_LOADED, None)  # a copy from the cache may be of any age
@@ -118,7 +118,17 @@ def _remember_loads(model: Any) -> None:
 
     vars(remembering)["crdtcache_remembers"] = True
     model.from_db = classmethod(cast("Any", remembering))
+    model.refresh_from_db = refreshing
     model.__getstate__ = without_load
+
+
+def _remember(row: Any, database: str, fields: Any) -> None:
+    """Note that the database has the values of these `fields` of an object. None stands for all that it has loaded."""
+    loaded_s, values = (now(), {}) if fields is None else _as_loaded(row, database)
+    for each in row._meta.concrete_fields:
+        if each.attname in vars(row) and (fields is None or each.name in fields or each.attname in fields):
+            values[each.attname] = vars(row)[each.attname]
+    row._state.crdtcache_loaded = loaded_s, tuple(values), tuple(values.values())
 
 
 def _as_loaded(row: Any, database: str) -> tuple[float, dict[str, Any]]:
@@ -173,24 +183,17 @@ def _note_save(
 ) -> None:
     """`fields` are the `update_fields`. `former` is None for a new row."""
     transaction = transaction_of(connections[database])
-    values = _as_saved(row, database, fields) if any(table.tags for table in tables) else {}
-    saved = _with_values(row, database, values) if fields and values else row
+    saved = row
+    if fields and former:
+        _remember(row, database, fields)
+        saved = _with_values(row, database, _as_loaded(row, database)[1])
     for table in tables:
         if former is None:
-            table.note_insert(transaction, table.tags_of(saved))
+            table.note_save(transaction, None, set(), table.tags_of(saved))
         else:
-            new = table.tags_of(saved) if table in former else set()
-            table.note_save(transaction, row.pk, former.get(table), new)
-    if values and not fields:
-        row._state.crdtcache_loaded = now(), values.keys(), values.values()
-
-
-def _as_saved(row: Any, database: str, update_fields: Any) -> dict[str, Any]:
-    """The values that the row of an object has after its save."""
-    fields = [each for each in row._meta.concrete_fields if each.attname in vars(row)]
-    saved = [each for each in fields if not update_fields or {each.name, each.attname} & update_fields]
-    values = {each.attname: vars(row)[each.attname] for each in saved}
-    return _as_loaded(row, database)[1] | values if update_fields else values
+            table.note_save(transaction, row.pk, former.get(table), table.tags_of(saved) if table in former else None)
+    if not fields and any(table.tags for table in tables):
+        _remember(row, database, None)  # last, so that it counts as later than its own move
 
 
 def _deleting(delete: Callable[..., object]) -> Callable[..., object]:

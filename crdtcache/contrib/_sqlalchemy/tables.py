@@ -9,6 +9,7 @@ from typing import Any, Final
 import sqlalchemy
 from sqlalchemy import event
 from sqlalchemy.engine import Engine
+from sqlalchemy.exc import InvalidRequestError
 from sqlalchemy.orm import Mapper, Session, make_transient_to_detached
 from sqlalchemy.orm.exc import DetachedInstanceError
 
@@ -17,7 +18,7 @@ from crdtcache.contrib._shared.internals import loads_of
 from crdtcache.errors import ArgumentTypeError
 from crdtcache.loading.loader_api import LoaderApi
 from crdtcache.loading.transactions.sqlalchemy_hooks import transaction_of
-from crdtcache.loading.transactions.tables import DeclaredTable, DeclaredTables, RowTags, may_be_loading
+from crdtcache.loading.transactions.tables import DeclaredTable, DeclaredTables, RowTags, StateTags, may_be_loading
 from crdtcache.loading.transactions.tracking import Transaction
 from crdtcache.process.wait import now
 from crdtcache.values.libraries import is_mapped
@@ -48,10 +49,11 @@ class _MappedTable(DeclaredTable):
         super().__init__(model, self._mapper.tables[0].name, tags)
         self._cache = cache
         #: For each object of a running flush, its former tags if they are known, and whether it had changed columns.
-        self._flushed: weakref.WeakKeyDictionary[Any, tuple[set[str] | None, bool]] = weakref.WeakKeyDictionary()
+        self._flushed: weakref.WeakKeyDictionary[Any, tuple[StateTags, bool]] = weakref.WeakKeyDictionary()
         if tags is not None:
-            listen = functools.partial(event.listen, model, raw=True, propagate=True)
-            listen("load", _note_load)
+            # A flush writes the objects of the whole hierarchy together.
+            listen = functools.partial(event.listen, self._mapper.base_mapper, raw=True, propagate=True)
+            listen("load", _note_query)
             listen("refresh", _note_refresh)
             for kind in "insert", "update", "delete":
                 listen(f"before_{kind}", self._before)
@@ -85,25 +87,32 @@ class _MappedTable(DeclaredTable):
             self.note_save(transaction, state.identity, old, set())
         elif kind == "update":
             if was_modified or _is_modified(state):  # a later listener may have changed it
-                self.note_save(transaction, state.identity, old, self.tags_of(state.object))
+                self.note_save(transaction, state.identity, old, self._tags_with(state, state.dict))
         elif mapper.identity_key_from_instance(state.object) in state.session.identity_map:
             self.note_write(transaction)  # it replaces a deleted object, which gets no event
         else:
-            self.note_insert(transaction, self.tags_of(state.object))
+            unset = dict.fromkeys(set(mapper.column_attrs.keys()) - state.expired_attributes)
+            self.note_save(transaction, None, set(), self._tags_with(state, unset | state.dict))
             _note_load(state)
 
-    def _former_tags(self, state: Any) -> set[str] | None:
-        former = state.manager.new_instance()
+    def _former_tags(self, state: Any) -> StateTags:
+        former = {}
         for column in state.mapper.column_attrs:
             attribute = state.attrs[column.key]
             # The flush would load an expired object anyway.
             history = attribute.history if column.deferred else attribute.load_history()
             if values := history.non_added():
-                vars(former)[column.key] = values[0]
-        make_transient_to_detached(former)
-        with suppress(DetachedInstanceError):  # the tags need a relationship, or a value that was not loaded
-            if self.trusts(state.identity, getattr(state, "crdtcache_loaded_s", 0.0)):
-                return self.tags_of(former)
+                former[column.key] = values[0]
+        is_known = self.trusts(state.identity, getattr(state, "crdtcache_loaded_s", 0.0))
+        return self._tags_with(state, former) if is_known else None
+
+    def _tags_with(self, state: Any, values: dict[str, Any]) -> StateTags:
+        """The tags of an object with these `values`. They are unknown if they need a relationship or another value."""
+        other = state.manager.new_instance()
+        vars(other).update({key: value for key, value in values.items() if key in state.mapper.column_attrs})
+        make_transient_to_detached(other)
+        with suppress(DetachedInstanceError, InvalidRequestError):
+            return self.tags_of(other) if isinstance(other, self.model) else None
         return None
 
 
@@ -111,8 +120,13 @@ def _is_modified(state: Any) -> bool:
     return bool(state.session.is_modified(state.object, include_collections=False))
 
 
-def _note_load(state: Any, _context: object = None) -> None:
+def _note_load(state: Any) -> None:
     state.crdtcache_loaded_s = now()
+
+
+def _note_query(state: Any, context: object) -> None:
+    if context is not None:  # `merge` also reports a load, of values that may be of any age
+        _note_load(state)
 
 
 def _note_refresh(state: Any, _context: object, names: Any) -> None:

@@ -23,6 +23,9 @@ _NAME: Final = "_crdtcache_follower"
 _OF_A_TEST: Final = PrivatePart("Django", "_from_testcase", "a TestCase counts as a transaction, and caches less")
 _FAILED_IN_LIBPQ: Final = (3, 4)  # PQTRANS_INERROR, and PQTRANS_UNKNOWN of a lost connection
 
+wrappers: Final[list[Callable[..., object]]] = []
+"""Further execute wrappers for all connections. They also see `cursor.callproc`."""
+
 
 def _in_transaction(connection: Any) -> bool:
     if blocks := connection.atomic_blocks:
@@ -100,6 +103,8 @@ class _TransactionTracker:
             transaction.end(committed=committed)
 
     def __call__(self, execute: Callable[..., object], sql: object, *more: object) -> object:
+        for wrapper in wrappers:
+            execute = functools.partial(wrapper, execute)
         if self._transaction is not None and not _in_transaction(self._connection):
             # The transaction has ended without `commit()` or `rollback()`. That happens in Django's `TestCase`, where
             # it is only a savepoint. Releasing that savepoint counts as its commit.
@@ -158,17 +163,14 @@ def _listen() -> None:
 
 
 def _as_statement(callproc: Callable[..., object]) -> Callable[..., object]:
-    """Wrap `cursor.callproc`, which passes no execute wrapper. Those of this package see it as a CALL."""
+    """Wrap `cursor.callproc`, which passes no execute wrapper. The tracker sees it as a CALL."""
 
     @functools.wraps(callproc)
     def calling(cursor: Any, procname: str, *args: Any, **kwargs: Any) -> object:
         def execute(*_: object) -> object:
             return callproc(cursor, procname, *args, **kwargs)
 
-        for wrapper in reversed(cursor.db.execute_wrappers):
-            if getattr(wrapper, "__module__", "").startswith("crdtcache."):
-                execute = functools.partial(wrapper, execute)
-        return execute(f"CALL {procname}()", None, False, {"connection": cursor.db, "cursor": cursor})
+        return _follower(cursor.db)(execute, f"CALL {procname}()", None, False, {"connection": cursor.db})
 
     return calling
 

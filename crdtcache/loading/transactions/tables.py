@@ -32,13 +32,18 @@ from crdtcache.process.wait import now
 from crdtcache.values.registry import is_result
 
 type RowTags = Callable[[Any], Iterable[str]]
+#: The user's tags for one state of a row. They are empty if the row does not exist, and None if they are unknown.
+type StateTags = set[str] | None
 
+_ALL_ROWS: Final = object()
 _TRUSTED_S: Final = 5.0
 _MOST_MOVES: Final = 10_000
+_LONGEST_REMEMBERED: Final = 20_000  # characters of a statement; a bulk insert may have millions
 _WORD: Final = re.compile(r"\w+")
+_ESCAPED_SPACE: Final = re.compile(r"\\[nrt]")  # the text of bytes, or of a composed query of psycopg, is its repr
 #: The beginning of a statement that changes only the table which it names there.
 _PLAIN_WRITE: Final = re.compile(
-    r"""\s*(?:INSERT\s+INTO|DELETE\s+FROM|UPDATE)\s+([\w."`]+)\s*(?:\(|(?:SET|WHERE|VALUES|DEFAULT)\b|$)""",
+    r"""\s*(?:INSERT\s+INTO|DELETE\s+FROM|UPDATE)\s+([\w."`]++)\s*(?:\(|(?:SET|WHERE|VALUES|DEFAULT)\b|$)""",
     re.IGNORECASE,
 )
 
@@ -58,7 +63,7 @@ class DeclaredTable:
         self.tags = tags
         self._of_each_change = f"__table__:{name}"
         self._of_bulk_changes = f"__table__:{name}:bulk"
-        #: When this process last gave other tags to a row, by its primary key. None stands for all rows.
+        #: When this process last gave other tags to a row, by its primary key or `_ALL_ROWS`.
         self._moved_s: dict[Hashable, float] = {}
         if _add_table_tags not in conclusions:
             conclusions.append(_add_table_tags)
@@ -102,30 +107,26 @@ class DeclaredTable:
 
     def trusts(self, row: Hashable, loaded_s: float) -> bool:
         """Whether the row with this primary key is taken to have the tags with which it was loaded at `loaded_s`."""
-        moved_s = max(self._moved_s.get(row, -inf), self._moved_s.get(None, -inf))
+        moved_s = max(self._moved_s.get(row, -inf), self._moved_s.get(_ALL_ROWS, -inf))
         return self.tags is not None and loaded_s > max(moved_s, now() - _TRUSTED_S)
 
-    def note_insert(self, transaction: Transaction | None, tags: set[str]) -> None:
-        """Note the insert of one object with these `tags`."""
-        prefix = self.tag_prefix() if tags else None
-        self._invalidate(transaction, [] if prefix is None else [prefix + tag for tag in tags])
-
-    def note_save(self, transaction: Transaction | None, row: Hashable, old: set[str] | None, new: set[str]) -> None:
-        """Note the update or delete of one object. `old` has its former tags, and is None if they are unknown."""
-        if self.tags is not None and old != new:
+    def note_save(self, transaction: Transaction | None, row: Hashable, old: StateTags, new: StateTags) -> None:
+        """Note the insert, update or delete of one object. Its primary key is `row`, which is None for an insert."""
+        if self.tags is not None and row is not None and (old is None or old != new):
             self._note_move(transaction, row)
-        if old is None:
+        if old is None or new is None:
             self._invalidate(transaction, [self._of_bulk_changes])
         else:
-            self.note_insert(transaction, old | new)
+            prefix = self.tag_prefix() if old or new else None
+            self._invalidate(transaction, [] if prefix is None else [prefix + tag for tag in old | new])
 
     def note_write(self, transaction: Transaction | None) -> None:
         """Note a statement that may have changed any row."""
-        self.note_save(transaction, None, None, set())
+        self.note_save(transaction, _ALL_ROWS, None, None)
 
     def _note_move(self, transaction: Transaction | None, row: Hashable) -> None:
         if len(self._moved_s) >= _MOST_MOVES:
-            self._moved_s = {None: now()}
+            self._moved_s = {_ALL_ROWS: now()}
         self._moved_s[row] = now()
         if transaction is not None:  # a rollback moves it back, and other threads see it only from the commit on
             at_end((transaction,), self, row, functools.partial(self._note_move, None, row))
@@ -166,8 +167,12 @@ class DeclaredTables:
 
     def changed_by(self, sql: str) -> Collection[DeclaredTable]:
         """Note the tables that a statement reads, and return those that it may change."""
-        read, changed = self._concerned(sql)
-        if read and may_be_loading():
+        is_loading = may_be_loading()
+        if not (is_loading or may_write(sql)):
+            return ()  # it may come between two models, and SQLAlchemy cannot name the tables until it has all
+        find = self._concerned if len(sql) <= _LONGEST_REMEMBERED else self._find_concerned
+        read, changed = find(sql)
+        if is_loading:
             for table in read:
                 table.note_read()
         return changed
@@ -182,7 +187,7 @@ class DeclaredTables:
 
     def _named_in(self, sql: str) -> list[DeclaredTable]:
         """The last word of a name stands for it, whatever its schema and its quotes are."""
-        words = set(_WORD.findall(sql.lower()))
+        words = set(_WORD.findall(_ESCAPED_SPACE.sub(" ", sql).lower()))
         return [
             each for each in self.declared if any(_WORD.findall(name.lower())[-1] in words for name in each.names())
         ]

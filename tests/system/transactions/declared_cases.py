@@ -8,7 +8,7 @@ from contextlib import contextmanager, suppress
 
 import pytest
 
-from crdtcache import ArgumentTypeError, KeyTypeError
+from crdtcache import ArgumentTypeError, ConfigError, KeyTypeError
 from crdtcache.loading.invalidations import Invalidations
 from crdtcache.loading.transactions import tables
 
@@ -70,6 +70,16 @@ def django_saves():
     with ending(1, 2, 3), pytest.MonkeyPatch.context() as patch:
         patch.setattr(tables, "_TRUSTED_S", -1)
         Product.objects.get(id=first.id).save()
+    for fields in None, ["shop"]:
+        moved = Product.objects.get(id=second.id)
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(tables.DeclaredTable, "_note_move", lambda *_: None)  # as in another process
+            Product.objects.filter(id=moved.id).update(shop_id=2)
+        with ending(2, 3):
+            moved.refresh_from_db(fields=fields)
+            moved.shop_id = 3
+            moved.save()
+    assert pickle.loads(pickle.dumps(vars(moved)))["shop_id"] == 3
     with ending(1, 2, 3):
         first.labels.add(1)
     with ending(1):
@@ -150,6 +160,8 @@ def django_reads():
     for model, tags in [(Product(), None), (shop.Row, None), (Product, ["shop:1"])]:
         with pytest.raises(ArgumentTypeError):
             invalidate_on_commit(model, tags=tags)
+    with pytest.raises(ConfigError, match="not in CACHES"):
+        invalidate_on_commit(Product, alias="rows")
     invalidate_on_commit(shop.Label, tags=lambda _row: "label")
     with pytest.raises(KeyTypeError, match="a list of tags"):
         shop.Label.objects.create()
@@ -194,6 +206,45 @@ def sqlalchemy_saves():
     with ending(1, 2, 3), orm.Session(shop.engine.execution_options(isolation_level="AUTOCOMMIT")) as session:
         session.get(Product, 1).price = 2
         session.flush()
+    with orm.Session(shop.engine) as session:
+        copy = pickle.dumps(session.get(Product, 1))
+    with ending(1, 2, 3), orm.Session(shop.engine) as session, session.begin():
+        session.merge(pickle.loads(copy), load=False).price = 3
+
+
+def sqlalchemy_shapes():
+    sa, orm, cache = shop.sa, shop.orm, shop.node()
+
+    class Person(shop.Base):
+        __tablename__ = "person"
+        id = sa.Column(sa.Integer, primary_key=True)
+        kind = sa.Column(sa.String)
+        team_id = sa.Column(sa.ForeignKey("team.id"))
+        team = orm.relationship("Team")
+        __mapper_args__ = {"polymorphic_on": kind, "polymorphic_identity": "person"}  # noqa: RUF012
+
+    class Boss(Person):
+        __mapper_args__ = {"polymorphic_identity": "boss"}  # noqa: RUF012
+
+    shop.invalidate_on_commit(cache, Boss, tags=lambda row: [f"team:{row.team_id}"])
+    with shop.engine.connect() as connection:
+        connection.exec_driver_sql("select 1")  # before the relationship can be resolved
+
+    class Team(shop.Base):
+        __tablename__ = "team"
+        id = sa.Column(sa.Integer, primary_key=True)
+
+    def add(*rows):
+        with orm.Session(shop.engine) as session, session.begin():
+            session.add_all(rows)
+
+    shop.Base.metadata.create_all(shop.engine)
+    add(Team(id=1))
+    members = cache.cached(key="members", tags=["team:1"])(lambda: shop.rows(sa.select(Person.id)))
+    assert not is_ended_by(lambda: add(Boss()), members)
+    assert is_ended_by(lambda: add(Boss(), Person(team_id=1)), members)
+    shop.invalidate_on_commit(cache, Person, tags=lambda row: [f"team:{row.team.id}"])
+    assert is_ended_by(lambda: add(Person(team_id=1)), members)
 
 
 def sqlalchemy_reads():
@@ -234,5 +285,6 @@ def sqlalchemy_reads():
 
 shop.create()
 shop.declare()
-globals()[f"{sys.argv[1]}_saves"]()
-globals()[f"{sys.argv[1]}_reads"]()
+for name, cases in list(globals().items()):
+    if name.startswith(f"{sys.argv[1]}_"):
+        cases()

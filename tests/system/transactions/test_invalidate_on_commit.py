@@ -33,6 +33,8 @@ class Named(DeclaredTable):
         ("delete from orders where id = 1; delete from plan", "plan"),
         ("with gone as (delete from plan returning *) select * from gone", "plan"),
         ("/* why */ truncate plan", "plan"),
+        ("update asset join plan using (id) set plan.price = 1", "plan"),
+        (str(b"update\nplan set price = 1"), "plan"),
         ("call reprice()", "plan order items"),
     ],
 )
@@ -43,6 +45,24 @@ def test_a_statement_changes_each_table_that_it_may_change(sql, changed, monkeyp
     for name in "plan", "order items":
         tables.add(Named(name, name, None))
     assert " ".join(table.model for table in tables.changed_by(sql)) == changed
+
+
+def test_a_table_is_known_whose_name_ends_in_a_keyword(monkeypatch):
+    monkeypatch.setattr("crdtcache.loading.transactions.tables.conclusions", [])
+    tables = DeclaredTables()
+    tables.add(asset := Named("asset", "asset", None))
+    assert tables.changed_by("update asset a set price = 1") == [asset]
+    assert tables.changed_by("insert into asset select 1") == [asset]
+
+
+def test_the_text_of_a_bulk_insert_is_not_kept(monkeypatch):
+    monkeypatch.setattr("crdtcache.loading.transactions.tables.conclusions", [])
+    tables = DeclaredTables()
+    tables.add(plan := Named("plan", "plan", None))
+    sql = "insert into plan values " + "(1), " * 10_000
+    references = sys.getrefcount(sql)
+    assert tables.changed_by(sql) == [plan]
+    assert sys.getrefcount(sql) == references
 
 
 def database(orm, tmp_path, postgres=None):
