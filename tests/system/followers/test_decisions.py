@@ -82,7 +82,7 @@ def test_a_follower_does_not_shorten_a_tag_that_was_extended_meanwhile():
         assert replica.ttl("__tag__:team") > 30 * DAY
 
 
-def test_a_follower_does_not_take_a_counter_for_a_value_that_was_written_through():
+def test_a_function_of_a_follower_neither_serves_nor_replaces_a_counter():
     with led() as (replica, node):
 
         @node.cached(key="{key}")
@@ -92,7 +92,8 @@ def test_a_follower_does_not_take_a_counter_for_a_value_that_was_written_through
 
         replica.incr("visits")
         replica.incr("visits")
-        assert (load("other"), load("visits")) == ("loaded", 2)
+        assert (load("other"), load("visits")) == ("loaded", "loaded")
+        assert node.fetch("visits") == 2
 
 
 def test_an_own_increment_that_the_upstream_stamps_later_is_no_change_during_a_load(monkeypatch):

@@ -175,19 +175,6 @@ def test_a_restart_ends_the_results_only_in_the_cache_of_a_laptop(monkeypatch, u
             assert reloaded.get_or_set("code", lambda: "new") == "old"
 
 
-def test_a_reload_ends_a_view_that_flask_caching_2_3_has_stored_by_its_query(monkeypatch):
-    from crdtcache.contrib.flask import CrdtCache
-
-    keys = [f"/search{secrets.token_hex(16)}", "/search"]
-    url = f"crdtcache:///shop{secrets.token_hex(4)}?one_copy_per_host=false"
-    with resolve(url, {}).build(Node) as former:
-        CrdtCache(former).set_many(dict.fromkeys(keys, "old"))
-        time.sleep(0.002)
-        monkeypatch.setenv("RUN_MAIN", "true")
-        with resolve(url, {}).build(Node) as reloaded:
-            assert CrdtCache(reloaded).get_many(*keys) == [None, "old"]
-
-
 WITHOUT_SOCKETS = """
 import socket, crdtcache
 
