@@ -84,7 +84,7 @@ def fill(node: Node) -> None:
     cached_functions(node, "stored")
 
 
-def faults(node: Node, *, serves_results: bool = True) -> list[str]:
+def faults(node: Node) -> list[str]:
     """How the node differs from one that `fill` has filled."""
     absent = "<absent>"
     wanted = {
@@ -104,9 +104,8 @@ def faults(node: Node, *, serves_results: bool = True) -> list[str]:
         ("the expiry after a touch", node.expires_at("touched"), None),
         ("the stored result", node.fetch("stock:4"), "stored"),
     ]
-    if serves_results:  # only those with `key=`, because the others belong to the code of one release
-        computed[0] = "computed again"
-        seen.append(("the cached result", node.cached(key="stock:{article}")(stock)(4), "stored"))
+    computed[0] = "computed again"  # a result without `key=` belongs to the code of one release
+    seen.append(("the cached result", node.cached(key="stock:{article}")(stock)(4), "stored"))
     return [f"{what!a:.40}: {found!a:.60}, not {due!a:.60}" for what, found, due in seen if repr(found) != repr(due)]
 
 

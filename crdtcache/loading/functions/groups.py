@@ -10,7 +10,7 @@ from crdtcache.loading.transactions.tracking import Transaction, at_end
 def clear(loader: FunctionLoader, transactions: tuple[Transaction, ...]) -> None:
     """End all results now, and again when `transactions` end."""
     names, cache = loader.own_tags.names(), loader.cache
-    # Only for a rolling upgrade with 0.14.0, which serves a value of `set` unless this tag has a newer entry.
+    # A result from before 0.14.0 has no tag of its function, and is served unless this tag has a newer entry.
     cache.invalidations.tag_versions_now(cache.converter.tag_keys([names.of_last_clear]), lasting_ms=None)
     end_groups(loader, [names.of_function, names.of_last_clear], transactions, keep_stale=False)
 
