@@ -433,7 +433,7 @@ def test_top_shows_the_others_while_one_node_hangs_or_ends(run, monkeypatch):
 
     with LocalCluster(2) as workers:
         hanging = str(choose(workers[0].name))
-        monkeypatch.setattr("crdtcache.network.control_client.ask", answer)
+        monkeypatch.setattr("crdtcache.cli.asking.ask", answer)
         status, said, complaint = run("top", "--count", "2", "--every", "0", "--processes")
         assert (status, complaint.splitlines()) == (0, ["it does not answer"] * 2)
         assert said.count(f"{workers[1].name} (pid ") == 2
