@@ -88,8 +88,8 @@ def test_4_without_any_network_every_call_works_and_waits_for_nothing():
             assert (alone[n], square(n), alone.delete(n)) == (n, n * n, True)
         assert time.monotonic() - began < 20  # 4,000 calls; if they waited for the network, it took longer
         assert alone.wait_ready(0) is False
-    alone["after"] = "the end"
-    assert alone["after"] == "the end"
+        alone["kept"] = 1
+    assert (alone.get("kept"), square(3)) == (None, 9)  # closed, it misses and runs its functions
 
 
 def test_5_a_clock_that_is_a_year_fast_spoils_nothing():

@@ -104,10 +104,8 @@ USED = {  # page, a part of the example -> code that uses it; a peer has "known"
     """,
     ("docs/frameworks.md", "Celery("): """
         assert price(2.0, "USD") == price.apply([2.0, "USD"]).get() == 2.2
-        assert cache.stats()["writes"] == 1 and not cache.running
+        assert cache.stats()["writes"] == 1 and cache.running
         rate.invalidate("USD")
-        with cache:  # as a worker would; a process that never does is warned when it ends
-            pass
     """,
     ("docs/ports.md", "cache.web_app("): """
         import asyncio

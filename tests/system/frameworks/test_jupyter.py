@@ -30,7 +30,7 @@ async with Node([cache.status()["address"]], listen="127.0.0.1:0") as other:
     print(await other.aready(), other["cell"])
 ---
 await cache.aclose()
-print(cache.running, cache["cell"])
+print(cache.running, cache.get("cell"))
 """
 
 
@@ -63,7 +63,7 @@ def test_a_node_lives_across_cells():
         execute(notebook)
         shown, *said = notebook.cells[3:]
         assert "text/html" in shown.outputs[0]["data"]
-        assert [cell.outputs[0]["text"] for cell in said] == ["True\n", "True 2\n", "False 2\n"]
+        assert [cell.outputs[0]["text"] for cell in said] == ["True\n", "True 2\n", "False None\n"]
         eventually(lambda: outside.get("cell") == 2)
 
 
