@@ -106,6 +106,7 @@ class Adder:
         end_s = now() + TIMEOUTS.answer_s
         pause_s = _PAUSE_S
         while (value := self._writer.pop(key, may_take=False)) is KEPT:
+            self._reader.find(key)  # a use, or in a full cache the claim could evict this very key
             claim = _CLAIM + blake2b(key_bytes(self._converter.as_key(key)), digest_size=16).hexdigest()
             if self._has_claimed(claim):
                 try:

@@ -45,3 +45,13 @@ def test_the_pop_of_an_absent_key_holds_no_election():
         assert cluster[0].stats()["writes"] == writes  # an election would have made one
         with pytest.raises(KeyError):
             asyncio.run(cluster[0].apop("token"))
+
+
+def test_the_claim_does_not_evict_the_key_in_a_full_cache():
+    with MemoryCluster(2, max_bytes="50kB") as cluster:
+        cache = cluster[0]
+        for turn in range(5):
+            for number in range(200):
+                cache[1_000 * turn + number] = "x" * 100
+            assert cluster.converged()
+            assert cache.pop(min(cache)) == "x" * 100
