@@ -222,17 +222,22 @@ os.kill(os.getpid(), 9)
 
 @pytest.mark.slow
 @pytest.mark.parametrize("role", ["listen=None", "follow=True"])
-def test_a_removal_behind_a_bulk_write_outlives_a_kill(role):
+def test_a_removal_behind_a_bulk_write_has_left_its_process(role):
     with Node(listen="127.0.0.1:0", control=False) as service:
         service["last"] = 1
-        done = job(f"""
+        code = f"""
+import os, signal
+from crdtcache import Node
 from crdtcache.timeouts import TIMEOUTS
 TIMEOUTS.first_link_s, TIMEOUTS.backlog_s = 0, 60
 cache = Node(['{service.status()["address"]}'], {role})
 assert cache.wait_ready(60)
 cache.set_many({{key: os.urandom(2_000) for key in range(1_000)}})
 cache.delete('last')
-os.kill(os.getpid(), 9)
-""")
-        assert done.returncode == -9, done.stderr
-        eventually(lambda: "last" not in service)
+os.kill(os.getpid(), signal.SIGSTOP)  # a kill may reset the connection, which drops a backlog in the kernel
+"""
+        with subprocess.Popen([sys.executable, "-c", code]) as stopped:
+            try:
+                eventually(lambda: "last" not in service)
+            finally:
+                stopped.kill()
