@@ -167,6 +167,26 @@ def django_reads():
         shop.Label.objects.create()
 
 
+def django_locks():
+    from django.core.cache import cache
+
+    def locking():
+        return shop.run("select get_lock('shop')")[0][0]
+
+    shop.connection.connection.create_function("get_lock", 1, len)
+    assert (cache.get_or_set("locked", locking), cache.get("locked")) == (4, None)
+    assert (cache.get_or_set("plain", Shop.objects.exists), cache.get("plain")) == (True, True)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("DJANGO_ALLOW_ASYNC_UNSAFE", "1")
+
+        async def in_a_loop():
+            shop.connection.ensure_connection()
+            shop.connection.connection.create_function("get_lock", 1, len)
+            return await cache.aget_or_set("locked", locking)
+
+        assert (asyncio.run(in_a_loop()), cache.get("locked")) == (4, None)
+
+
 def sqlalchemy_saves():
     sa, orm = shop.sa, shop.orm
     with orm.Session(shop.engine) as session:
