@@ -125,7 +125,10 @@ class Adder:
         outage_s = TIMEOUTS.answer_s if event_loop() is None else TIMEOUTS.successor_s
         options = self._options(TIMEOUTS.election_s)
         options.update(wait_policy=WaitPolicy(outage_s, 0, strict=True))
-        return self._waiting.elect(claim, True, _CLAIM_S, is_owed=False, **options)
+        try:
+            return self._waiting.elect(claim, True, _CLAIM_S, is_owed=False, **options)
+        except NoAnswer:  # its text names the claim
+            raise NoAnswer("no replica has decided who may pop this key, so it stays; delete() needs none") from None
 
     def set_if_absent(
         self,
