@@ -42,7 +42,7 @@ def test_a_refusal_in_a_request_is_printed_once_and_the_site_goes_on(tmp_path, r
     done = site(tmp_path, "[cache.get('price') for _ in range(3)]", **refused)
     assert done.returncode == 0
     assert "would reach nobody" in site(tmp_path, "cache.delete('price')", **refused).stderr
-    assert done.stderr.count("ERROR: this process serves from a cache of its own") == 1
+    assert done.stderr.count("ERROR: this process is outside its cluster") == 1
 
 
 STARTS = {

@@ -396,7 +396,8 @@ def test_start_refuses_what_cannot_work(host, monkeypatch, settings, cure):
     with pytest.raises(ConfigError, match=cure):
         node.start(60)
     node["a"] = 1
-    assert (node.running, node["a"]) == (False, 1)
+    has_begun = "listen" in settings  # such a node counts as closed, so it misses
+    assert (node.running, node.get("a")) == (False, None if has_begun else 1)
 
 
 def test_a_replica_that_is_slow_to_start_causes_no_warning(host):

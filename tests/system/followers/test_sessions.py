@@ -12,7 +12,6 @@ import pytest
 from crdtcache import NoAnswer, Node
 from crdtcache.contrib.sessions import Sessions
 from tests.system.followers.support import Worker, following
-from tests.waiting import eventually
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the tests find replicas in /proc")
 
@@ -85,12 +84,11 @@ def test_workers_of_a_replica_process_see_a_log_out_everywhere(host, monkeypatch
 def test_a_closed_follower_serves_neither_a_session_nor_an_old_permission(host):
     with Worker(host, one_copy_per_host=False) as replica, following(replica.address) as node:
         sessions = Sessions(node)
-        roles = node.namespace("role", ttl="1d", partition_ttl=0.1)
+        roles = node.namespace("role", ttl="1d")
         token = sessions.log_in(42)
         roles["ada"] = "admin"
         assert sessions.get(token) == {"user": 42}
         node.close()
-        with pytest.raises(NoAnswer, match="this node is closed"):
+        with pytest.raises(NoAnswer, match="no sessions with its peers: the node is closed"):
             sessions.get(token)
-        eventually(lambda: roles.get("ada") is None)
-        assert node.get("role:ada") == "admin"
+        assert (roles.get("ada"), node.get("role:ada")) == (None, None)

@@ -190,22 +190,25 @@ def test_a_worker_decides_on_its_own_writes_while_its_replica_is_stalled(host):
         try:
             worker("setattr(cache._state.backend, 'lease_ms', int(1_000 * time.time()) + 60_000)")
             worker("cache.set_many(dict.fromkeys('abc', 10)) and None")
-            seen = worker("[cache.touch('a', 600), cache.get('a'), cache.incr('b'), cache.pop('c', None)]")
+            seen = worker("[cache.touch('a', 600), cache.get('a'), cache.incr('b'), cache.delete('c')]")
+            worker("setattr(sys.modules['crdtcache.timeouts'].TIMEOUTS, 'answer_s', 0.1)")
+            popped = worker("cache.pop('a')")
         finally:
             replica.process.send_signal(signal.SIGCONT)
-        assert seen == [True, 10, 11, 10]
+        assert seen == [True, 10, 11, True]
+        assert "who may pop this key" in popped["raised"]  # one winner needs an election
         eventually(lambda: replica("cache.get_many('a b c'.split())") == {"a": 10, "b": 11})
         assert replica("cache.delete('a') and cache.wait_replicated(to='all', timeout=30).ok")
         assert worker("cache.get('a')") is None
 
 
-def test_a_closed_worker_keeps_what_it_wrote_and_has_not_evicted(host):
+def test_a_closed_worker_misses_even_what_it_wrote(host):
     with Worker(host) as replica, Worker(host, replica.address) as worker:
         assert worker("cache.wait_ready(60)")
         replica("[cache.set_many(dict.fromkeys('ab', 1)), cache.wait_replicated(to='all')] and None")
         worker("cache.set_many(dict.fromkeys('ab', 2)) and None")
         assert worker("[cache.evict('a'), cache.evict('a')]") == [True, False]
-        assert worker("[cache.close(), cache.get('a'), cache.get('b')][1:]") == [None, 2]
+        assert worker("[cache.close(), cache.get('a'), cache.get('b')][1:]") == [None, None]
 
 
 def test_a_replica_that_may_lack_entries_guarantees_no_absence(host):
