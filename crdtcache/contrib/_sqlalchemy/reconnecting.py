@@ -47,16 +47,23 @@ def reconnect(session: Any) -> StepsTo[bool]:
     connections = {connection for connection, *_ in held.values()}
     if any(map(_checks_conflicts, connections)):
         return False
-    try:
-        for connection in connections:
-            if connection.dialect.is_async:
-                yield from either(connection.close, functools.partial(greenlet_spawn, connection.close))
-            else:
-                connection.close()
-    except Exception:  # noqa: BLE001 - the caller gets the error of the statement
-        return False
+    for connection in connections:
+        close = functools.partial(_close, connection)
+        if connection.dialect.is_async:
+            yield from either(close, functools.partial(greenlet_spawn, close))
+        else:
+            close()
     held.clear()
     return True
+
+
+def _close(connection: Any) -> None:
+    try:
+        connection.close()
+    except Exception:  # noqa: BLE001 - its rollback has met the same outage
+        if not connection.closed:
+            connection.invalidate()
+            connection.close()
 
 
 def _checks_conflicts(connection: Any) -> bool:

@@ -29,6 +29,7 @@ _OUTAGE_CLASS: Final = re.compile(
     r"|EOFError|EndOfStream|BrokenResource|IncompleteRead|RemoteProtocolError"
     r"|ChunkedEncodingError|ClientPayloadError|ResponseStreamingError"
     r"|OperationalError|InterfaceError|ServiceUnavailable|CircuitBreaker"
+    r"|InternalClientError"  # asyncpg raises it if the server has ended a connection between two queries
 )
 _REFUSAL_CLASS: Final = re.compile(r"Permission|Forbidden|Denied|Unauthori[sz]ed|NotFound|NoResult|DoesNotExist|404")
 

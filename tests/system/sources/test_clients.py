@@ -184,6 +184,7 @@ def test_grpc_without_its_server(fault):
         ("QueryCanceledError", True),
         ("AdminShutdownError", True),
         ("ConnectionDoesNotExistError", True),
+        ("InternalClientError", True),
         ("InsufficientPrivilegeError", False),
         ("RaiseError", False),
     ],

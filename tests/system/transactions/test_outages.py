@@ -62,6 +62,18 @@ def test_a_session_that_has_only_read_goes_on_with_its_objects(engine, fault, ha
         assert session.query(Customer).count() == 2
 
 
+def test_a_session_goes_on_although_its_rollback_fails(engine, monkeypatch):
+    def fail(_):
+        raise ConnectionResetError
+
+    rate = with_stale_result(lambda session: session.scalar(failing("cancel")))
+    with orm.Session(engine) as session:
+        with monkeypatch.context() as patch:
+            patch.setattr(engine.dialect, "do_rollback", fail)
+            assert rate(session) == "old"
+        assert session.query(Customer).count() == 1
+
+
 @faults
 def test_an_async_session_goes_on(postgres, fault):
     needed("asyncpg")

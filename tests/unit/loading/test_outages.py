@@ -99,6 +99,7 @@ def with_fields(name, *arguments, **fields):
     [
         (OSError("Multiple exceptions"), True),
         (EOFError(), True),
+        (with_fields("InternalClientError"), True),
         (RuntimeError(ConnectionResetError()), True),
         (with_fields("Failed", sqlstate="53300"), True),
         (with_fields("Failed", http_status=429), True),
