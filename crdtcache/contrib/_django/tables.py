@@ -44,7 +44,8 @@ def invalidate_on_commit(model: Any, *, tags: RowTags | None = None, alias: str 
     `tags` is for a busy table, as in `tags=lambda row: [f"shop:{row.shop_id}"]`. The save or delete of one object then
     ends only the results with a tag of its old or new state, and those without any tag of their own.
     """
-    if not (isinstance(model, type) and issubclass(model, Model)) or model is Model or model._meta.abstract:
+    is_model = isinstance(model, type) and issubclass(model, Model) and model is not Model
+    if not is_model or model._meta.abstract:
         raise ArgumentTypeError(f"invalidate_on_commit() got {model!r:.100}, and needs a model class with a table")
     if alias not in settings.CACHES:
         raise ConfigError(f"invalidate_on_commit() got alias={alias!r:.100}, which is not in CACHES")
