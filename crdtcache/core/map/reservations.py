@@ -28,6 +28,7 @@ from typing import Final, NamedTuple, Protocol
 
 import msgpack
 
+from crdtcache.core.bounded import remember
 from crdtcache.core.clock import COUNTER_BITS, LONG_AGO_MS, MS, NEVER, Reading, stamp_ms
 from crdtcache.core.entry import (
     AS_OF,
@@ -124,6 +125,7 @@ class Reservations:
         self._most_wins = _FEW_WINS
         self._winners: OrderedDict[Key, dict[Version, int]] = OrderedDict()  # of each reserved key, with fingerprints
         self._displaced: dict[Version, _Displaced] = {}
+        self._kept: dict[Version, Version] = {}  # for each lock that a clear has covered, the entry that stands for it
         self._contested: OrderedDict[Key, dict[int, _Contested]] = OrderedDict()  # by key, and then by neighbour
         lwwmap.on_note = self._index
         lwwmap.on_displaced = self._protect
@@ -323,7 +325,15 @@ class Reservations:
             for entry, value in self._holdings(key):
                 was_held = not (cleared(entry, removal) or _has_expired(entry, reading))
                 if was_held and cleared(entry, lwwmap.context.clear_version):
-                    self._wins[key] = self._add_again(key, value, entry[EXPIRES], reading).stamp
+                    version = self._add_again(key, value, entry[EXPIRES], reading)
+                    self._wins[key] = version.stamp
+                    remember(self._kept, version_of(entry), version, _MOST_KEYS)
+
+    def after_clears(self, version: Version) -> Version:
+        """The version that a lock has now. The release or renewal of a follower may have crossed a clear (D5)."""
+        while version in self._kept:
+            version = self._kept[version]
+        return version
 
     def _holdings(self, key: Key) -> list[tuple[Entry, Value]]:
         """The entry or the reservation of each winner of `key` that this replica has elected, and its value."""
