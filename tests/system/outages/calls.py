@@ -51,7 +51,10 @@ def _cached(make: Callable[[Any, str], Any]) -> Subject:
     def read(cache: Any, key: str) -> object:
         return make(cache, key).peek(key) or None
 
-    return Subject(make, lambda cache, key: cache.set(f"{key}:{key}", OLD), read)
+    def fill(cache: Any, key: str) -> object:
+        return cache.cached(key=key + ":{id}")(lambda id: OLD)(key)  # noqa: A006
+
+    return Subject(make, fill, read)
 
 
 def _entry(it: Any, key: str) -> object:
