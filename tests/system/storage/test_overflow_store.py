@@ -153,7 +153,10 @@ def test_a_batch_is_read_in_few_round_trips(server, follows):
         if follows:
             node = stack.enter_context(Node(peers=[replica.status()["address"]], follow=True, control=False))
             assert node.wait_ready(60)
-        fill(replica, 300)
+        warm = replica.cached(key="key:{number}")(lambda number: f"value {number}")
+        for number in range(300):
+            warm(number)
+        written(replica)
 
         @node.cached_many(key="key:{numbers}")
         def load(numbers):
