@@ -8,6 +8,7 @@ A result records each part in the form of a tag version (`tags`):
     any other value     key, stamp, origin              the key has that version
 
 The digest has a hash of the value, and one of the stamp, because an `add` may get the `as_of` of an expired load.
+Equal values also have the same tags and parts, by name. The result has inherited those, and would not notice others.
 
 A part whose entry is gone stays valid while that entry is the latest change that its replica knows of the key. A
 replica keeps only an upper bound for forgotten changes (`core.map.load_order`), so a busy or new one may be unable to
@@ -20,6 +21,7 @@ tag of the part's call, which the result has too, shows each invalidation.
 from collections.abc import Callable
 from typing import Final
 
+from crdtcache.cache.special_tag_versions import hash_of_names
 from crdtcache.core.entry import AS_OF, LIVE, ORIGIN, STAMP, STATE, VALUE, Entry, Key, is_tagged, value_hash
 from crdtcache.core.map.internal_keys import is_tag
 from crdtcache.core.order import Write, just_after, kind_of_write, without_kind
@@ -63,7 +65,7 @@ def _is_loaded(entry: Entry) -> bool:
 
 
 def _hash_of(entry: Entry) -> int:
-    """A 32-bit hash of a value without its tag versions, which a reload may change."""
-    value = entry[VALUE]
-    digest, _ = value_hash(unwrap(value)[0] if is_tagged(value) and tag_versions_in(entry) else value)
-    return (digest | _EIGHT_BYTES) >> 32
+    """A 32-bit hash of a value and the names of its tags and parts. It leaves out their versions, which may change."""
+    value, tag_versions = entry[VALUE], tag_versions_in(entry)
+    digest, _ = value_hash(unwrap(value)[0] if tag_versions and is_tagged(value) else value)
+    return ((digest ^ hash_of_names(tag_versions)) | _EIGHT_BYTES) >> 32

@@ -317,6 +317,33 @@ def test_an_invalidation_counts_even_if_the_part_is_loaded_again_with_an_equal_v
     assert site.home.peek(1) is MISSING
 
 
+@pytest.mark.parametrize("count", [0, 20])
+def test_a_result_does_not_outlive_the_new_parts_of_a_part_that_is_loaded_with_an_equal_value(cache, clock, count):
+    owners, roles = {7: "ada"}, {"ada": "admin", "bob": "admin", **dict.fromkeys(range(count))}
+    role = cache.cached(key="role:{user}")(lambda user: roles[user])
+    may = cache.cached(key="may:{doc}")(lambda doc: [*map(role, range(count)), role(owners[doc])][-1] == "admin")
+    page = cache.cached(key="page:{doc}")(lambda doc: may(doc))  # noqa: PLW0108
+    assert page(7)
+    clock.tick(5)
+    owners[7] = "bob"
+    cache.delete("may:7")
+    assert may(7)
+    roles["bob"] = "guest"
+    role.invalidate("bob")
+    assert not page(7)
+
+
+def test_a_result_outlasts_the_reload_of_a_part_with_many_parts(cache, clock):
+    site = Menu(cache, 20)
+    site.menu()
+    clock.tick("50m")
+    site.home(1)
+    clock.tick("20m")
+    cache.check_expiry()
+    site.menu()
+    assert (site.home(1), site.runs) == (20, {"menu": 2, "home": 1})
+
+
 def test_an_add_under_the_key_of_an_expired_part_ends_the_result(cache, clock):
     rate = cache.cached(key="rate", ttl=10)(lambda: 1.1)
     offer = cache.cached(key="offer")(lambda: [rate()])
