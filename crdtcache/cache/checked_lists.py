@@ -1,10 +1,11 @@
 """Checks the lists of tag versions that results share (`loading.misses.shared_tag_versions`), fast enough for a hit.
 
 A list may have thousands of tag versions, and further lists. Python checks each once, and notes the exact entries that
-it has found valid. From then on the C code compares those. A replica skips even that while none of its entries changes.
+it has found valid. From then on the C code compares those. A node skips even that while none of its entries changes.
 """
 
 from collections.abc import Callable, Iterable, Iterator
+from itertools import starmap
 from operator import itemgetter
 from typing import Final, NamedTuple, Protocol
 
@@ -61,8 +62,8 @@ class CheckedLists:
         self._reader = reader
         self._sorted: dict[TagVersion, _SortedList] = state.sorted_lists
         self._bytes = 0
-        #: A revision of the replica, and the lists that are valid in it.
-        self._valid: tuple[object, set[TagVersion]] = (None, set())
+        #: A revision of the backend, and the lists and tuples of tag versions that are valid in it.
+        self._valid: tuple[object, set[object]] = (None, set())
 
     def outdated(self, shared: TagVersion) -> Iterator[TagVersion]:
         """The invalid tag versions in the list of `shared` and in those below it; `NO_LIST` for a list that is lost."""
@@ -81,11 +82,23 @@ class CheckedLists:
         if is_valid:
             valid |= seen
 
-    def _known_valid(self) -> set[TagVersion]:
-        """The lists that were found valid since the last change of the replica. In a follower there are none."""
+    def are_valid(self, tag_versions: TagVersions) -> bool:
+        """Whether all `tag_versions` are valid. Those that name a list are checked once in a revision."""
+        valid = self._known_valid()
+        if tag_versions in valid:
+            return True
+        if not all(starmap(self._reader.accepts, tag_versions)):
+            return False
+        lists = [*filter(is_shared, tag_versions)]
+        if lists and valid.issuperset(lists):  # otherwise `checking_lists_once` has answered, from an older revision
+            valid.add(tag_versions)
+        return True
+
+    def _known_valid(self) -> set[object]:
+        """What was found valid since the last change of any entry."""
         state = self._state
         with state.lock:
-            revision = None if state.replica is None else state.replica.operations.revision()
+            revision = state.backend.revision()
         known_at, valid = self._valid
         if revision is None or revision != known_at:
             valid = set()

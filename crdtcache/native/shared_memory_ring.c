@@ -59,6 +59,7 @@ static void raise_floor(SharedMemory *shared, uint64_t floor)
 void ring_drop_all(SharedMemory *shared)
 {
     raise_floor(shared, shared->head);
+    ++*revision_of(shared);
     shared->lacking = ALL_LACKING;
 }
 

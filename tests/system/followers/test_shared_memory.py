@@ -43,6 +43,28 @@ def test_what_one_worker_has_asked_for_is_local_in_all(host):
         assert second("[cache.clear(), cache.get(0)]") == [None, None]
 
 
+MENU = """
+rows = dict.fromkeys(range(20), 1)
+row = cache.cached(key="row:{n}", ttl=600)(lambda n: rows[n])
+menu = cache.cached(key="menu", ttl=600)(lambda: sum(map(row, rows)) + cache.get("extra", 0))
+home = cache.cached(key="home", ttl=600)(lambda: menu())
+"""
+
+
+@pytest.mark.parametrize("writer", ["replica", "worker"])
+def test_a_worker_that_remembers_a_valid_list_of_parts_sees_each_change(host, writer):
+    with Worker(host) as replica, Worker(host, replica.address) as worker:
+        for each in replica, worker:
+            assert each(f"exec({MENU!r}, globals()) or cache.wait_ready(60)")
+        wait = "cache.wait_replicated(to='region', timeout=30).ok"
+        for change in "cache.delete('row:3')", "cache.set('extra', 0)", "row.cache_clear()", "cache.delete('menu')":
+            assert replica(f"[home(), {wait}]") == [20, True]
+            assert worker("[home() for _ in range(5)]") == [20] * 5
+            assert {"replica": replica, "worker": worker}[writer](f"[{change}, {wait}][1]")
+            assert worker("'home' in cache") is False
+            assert worker(wait)
+
+
 MANY = """
 runs = []
 @cache.cached_many(key="row:{}", tags=["of:{}"], ttl=600)
