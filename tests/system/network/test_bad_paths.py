@@ -30,8 +30,8 @@ def behind_tunnel(mtu, check):
     inside = ["unshare", "--net", "sh", "-c", TUNNEL.format(burst=mtu + 14), "sh"]
     if not shutil.which("unshare") or subprocess.run([*inside, "true"], capture_output=True, check=False).returncode:
         pytest.skip("needs root on Linux, and iproute2")
-    # A write that has never crossed the link would give the process the exit status 120.
-    program = f"import os, {__name__} as tests; tests.with_nodes(tests.{check.__name__}); os._exit(0)"
+    # The plugin makes it a test run. Otherwise a write that has never crossed the link gives the exit status 120.
+    program = f"import crdtcache.contrib.pytest, {__name__} as tests; tests.with_nodes(tests.{check.__name__})"
     subprocess.run([*inside, sys.executable, "-c", program], cwd=Path(__file__).parents[3], check=True, timeout=300)
 
 
