@@ -22,7 +22,7 @@ TOP = USE.parents[2]
 
 def test_from_env_takes_the_arguments_of_the_constructor():
     of_constructor = dict(Node.__init__.__annotations__)
-    of_overrides = {name: kind.__forward_arg__ for name, kind in NodeArguments.__annotations__.items()}
+    of_overrides = dict(NodeArguments.__annotations__)
     del of_constructor["return"]
     del of_constructor["loader"], of_overrides["loader"]  # only the constructor infers the types of keys and values
     assert of_overrides == of_constructor
