@@ -13,6 +13,7 @@ import trio
 
 from crdtcache import ConfigError, LockError, LockNotOwnedError, Node, StateError, WouldBlock
 from crdtcache.process.clocks import SystemClock
+from crdtcache.telemetry.redaction import first_part
 from crdtcache.testing import FakeClock
 from tests.waiting import LIMIT_S, eventually
 
@@ -378,7 +379,7 @@ def test_only_the_lock_whose_holder_has_gone_is_no_longer_renewed(caplog):
     with ExitStack() as stack:
         in_a_thread(stack.enter_context, cache.lock("handed over", ttl=0.09, renew=True))
         in_a_thread(crashed.__enter__)
-        eventually(lambda: "'crashed' is no longer renewed" in caplog.text)
+        eventually(lambda: f"{first_part('crashed')!r} is no longer renewed" in caplog.text)
         clock.tick(0.05)
         eventually(lambda: min(cache.ttl("__lock__:leader"), cache.ttl("__lock__:handed over")) > 0.08)
         assert cache.ttl("__lock__:crashed") < 0.05
