@@ -12,6 +12,7 @@ import pytest
 from fastapi import Depends, FastAPI
 from fastapi.concurrency import run_in_threadpool
 from fastapi.testclient import TestClient
+from flask_caching import Cache
 
 from crdtcache import ConfigError, Node
 from crdtcache.contrib.responses import cached_response, cached_view
@@ -505,3 +506,34 @@ def test_the_tags_of_a_page_count_from_the_start_of_its_request(serve, writer):
         cluster.clock.tick(1)  # `add_tags` distrusts a tag that another host has just changed
         assert web.get("/").json() == ["new"]
         assert statuses(web) == [HIT, HIT]
+
+
+@pytest.mark.parametrize("serve", [after_hook, site_with])
+@pytest.mark.parametrize("way", ["add", "memoize", "memoize all"])
+def test_a_page_ends_with_the_value_that_its_own_request_has_filled(serve, way):
+    node, flags = Node(listen=None), ["on"]
+    config = {"CACHE_TYPE": "crdtcache.contrib.flask.CrdtCache", "CACHE_OPTIONS": {"node": node}}
+    app = flask.Flask(__name__)
+    cache = Cache(app, config=config)
+
+    def by_add():
+        if (found := cache.get("flag")) is None:
+            cache.add("flag", found := flags[-1:])
+        return found
+
+    @cache.memoize(600)
+    def memoized(name):
+        return flags[-1:]
+
+    def read():
+        with app.app_context():
+            return by_add() if way == "add" else memoized("flag")
+
+    web = serve(read, node)
+    for flag in "off", "on":
+        assert statuses(web) == [MISS, HIT]
+        assert web.get("/").json() == flags[-1:]
+        flags.append(flag)
+        cache.delete("flag")
+        cache.delete_memoized(memoized, *["flag"] * (way == "memoize"))
+    assert web.get("/").json() == ["on"]

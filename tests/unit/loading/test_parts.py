@@ -251,6 +251,14 @@ def test_a_key_that_the_run_also_writes_passes_on_only_its_tags(cache):
     assert header() == 3
 
 
+def test_a_value_that_setdefault_has_found_is_a_part(cache):
+    theme = cache.cached(key="style")(lambda: cache.setdefault("theme", "light"))
+    cache["theme"] = "dark"
+    assert theme() == theme.peek() == "dark"
+    cache["theme"] = "blue"
+    assert theme() == "blue"
+
+
 def test_a_lookup_in_another_node_keeps_the_result_out(cache, caplog):
     other = Node(listen=None)
     assert cache.cached(key="banner")(lambda: other.get("flag", "unset"))() == "unset"
