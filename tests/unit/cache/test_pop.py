@@ -50,8 +50,8 @@ def test_the_pop_of_an_absent_key_holds_no_election():
 def test_the_claim_does_not_evict_the_key_in_a_full_cache():
     with MemoryCluster(2, max_bytes="50kB") as cluster:
         cache = cluster[0]
-        for turn in range(5):
-            for number in range(200):
-                cache[1_000 * turn + number] = "x" * 100
-            assert cluster.converged()
-            assert cache.pop(min(cache)) == "x" * 100
+        for number in range(300):
+            cache[number] = "x" * 400
+            if number > 100 and number % 7 == 0:
+                assert cluster.converged()
+                assert cache.pop(min(cache)) == "x" * 400
