@@ -55,6 +55,7 @@ from crdtcache.core.entry import (
 from crdtcache.core.map.internal_keys import RESERVED, begins_with, is_lock
 from crdtcache.core.map.load_order import following, is_presumed
 from crdtcache.core.map.lwwmap import LWWMap
+from crdtcache.core.order import Write, kind_of_write
 from crdtcache.core.wire.regional import key_region
 
 _REVIEW_NS: Final = 250 * MS
@@ -370,7 +371,8 @@ class Reservations:
         if entry is None:
             return False
         if not _is_proposal(entry):
-            return entry[AS_OF] > winner.stamp
+            # A save is dated back, perhaps to before the winner that it has found.
+            return entry[STAMP if kind_of_write(entry) is Write.SAVE else AS_OF] > winner.stamp
         # An `add` is backdated by `load_ms`, or to the last change that its writer knew or had to presume.
         follows_change = stamp_ms(entry[STAMP]) - stamp_ms(entry[AS_OF]) < self._map.tuning.load_ms()
         return follows_change and not is_presumed(entry[AS_OF]) and entry[AS_OF] > winner.stamp
