@@ -162,7 +162,7 @@ def test_the_only_host_of_a_cluster_needs_no_disk():
 def test_nobody_keeps_an_old_value_after_all_peers_have_left(role):
     done = job(f"""
 from tests.waiting import eventually
-peer = Node(listen='127.0.0.1:0', control=False, name='peer', close_timeout=60).start()
+peer = Node(listen='127.0.0.1:0', control=False, name='peer').start()
 cache = Node([peer.status()['address']], {role}, close_timeout=60).start()
 assert cache.wait_ready(60)
 cache['a'] = 1
