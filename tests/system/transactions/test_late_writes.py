@@ -82,7 +82,12 @@ def test_a_task_of_celery_leaves_when_the_region_has_the_removals(monkeypatch, c
         web, worker = cluster
         web.set("rate", "old", tags=["rates"])
         assert cluster.converged()
-        monkeypatch.setattr(BlockingCalls, "wait_region", lambda *given: waits.append(wait_region(*given)))
+
+        def counted(calls, *given):
+            if calls is web._waiting:  # a node of an earlier test may have removals too
+                waits.append(wait_region(calls, *given))
+
+        monkeypatch.setattr(BlockingCalls, "wait_region", counted)
         cluster.latency("30ms")
         changes = {
             "delete": lambda: web.delete("rate"),
