@@ -20,10 +20,16 @@ def served(node, count):
     return [item for item in range(count) if price.peek("eu", item) is not MISSING]
 
 
+def warm(node, count):
+    price = prices(node)
+    for item in range(count):
+        price("eu", item)
+
+
 @pytest.fixture
 def service():
     with Node(listen="127.0.0.1:0") as node:
-        node.update({f"price:eu:{item}": item for item in range(2_000)})
+        warm(node, 2_000)
         assert len(served(node, 2_000)) == 2_000
         yield node
 
@@ -67,7 +73,8 @@ def test_a_job_ends_every_result(service, run, follow):
 
 def test_a_job_ends_the_results_on_its_disk(tmp_path):
     with Node(listen=None, path=tmp_path) as former:
-        former.update({f"price:eu:{item}": item for item in range(5_000)})
+        warm(former, 5_000)
+        assert served(former, 1)
     with Node(listen=None, path=tmp_path) as job:
         prices(job).cache_clear()
         assert job.wait_ready(60)
@@ -102,7 +109,7 @@ def test_without_a_member_a_scan_ends_what_it_knows_and_raises(follow):
         job["price:eu:1"] = 1
         with pytest.raises(NoAnswer, match="only the keys"):
             delete_by_scan(job)
-        assert not served(job, 2)
+        assert "price:eu:1" not in job
 
 
 @pytest.mark.parametrize("follow", [False, True])
