@@ -209,7 +209,7 @@ def test_in_a_job_only_a_filtered_collection_is_read_only(engine, session, form)
         [cached] = copied(first.query(User).join(User.posts).filter(Post.id == 2).options(*options[form]).all())
     ada = attach(session, cached)
     assert [each.id for each in ada.posts] == [2]
-    with pytest.raises(ConfigError, match="cannot change posts"):
+    with pytest.raises(ConfigError, match=r"cannot change (posts|author)"):  # either side may hear of it first
         ada.posts.clear()
     ada.credits -= 1
     assert saved(session, CREDITS) == [(109,)]
