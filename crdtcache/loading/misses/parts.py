@@ -74,7 +74,10 @@ def _add_call_tag(run: Run, key: Hashable) -> None:
     cache = run.cache
     tags = cache.converter.tag_keys([call_tag(key)])
     if run.late_tags is not None and cache.lacks(tags[0]):
-        run.add_tags(tags)
+        run.late_tags += tags
+        if not run.has_fallback:  # only the tag ends a fallback, so there it must miss no change
+            run.late_call_tags = run.late_call_tags or {}
+            run.late_call_tags[tags[0]] = None
     else:
         run.learn(cache.invalidations.tag_versions_now(tags))
 
