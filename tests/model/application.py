@@ -16,6 +16,8 @@ from django.db import connection, transaction
 from crdtcache import MISSING, StateError
 from crdtcache.config.times_and_sizes import DEFAULT
 from crdtcache.contrib._shared.first_use import FirstUse
+from crdtcache.cache.running import inside
+from crdtcache.context_variables import assigned
 from crdtcache.contrib.django import CrdtCache
 from crdtcache.loading.functions.cached import Cached
 from tests.model.arguments import SPANS
@@ -48,7 +50,8 @@ class Source:
     def query(self, asked):
         self.queries.append(asked)
         if self.meanwhile and len(self.queries) == 1:
-            self.meanwhile()
+            with assigned(inside, ()):  # it is another caller, whose lookups are no parts of the running function
+                self.meanwhile()
         if isinstance(self.answer, type):
             raise self.answer
         return self.answer
