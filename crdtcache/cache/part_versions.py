@@ -24,11 +24,10 @@ from typing import Final
 from crdtcache.cache.special_tag_versions import hash_of_names
 from crdtcache.core.entry import AS_OF, LIVE, ORIGIN, STAMP, STATE, VALUE, Entry, Key, is_tagged, value_hash
 from crdtcache.core.map.internal_keys import is_tag
-from crdtcache.core.order import Write, just_after, kind_of_write, without_kind
+from crdtcache.core.order import Write, just_after, kind_of_write, stamp_hash, without_kind
 from crdtcache.values.tag_envelope import TagVersion, tag_versions_in, unwrap
 
 _ABSENT: Final = 1  # a guard hides its value behind a tag version with 0
-_PRIME: Final = 4_294_967_291  # the greatest of 32 bits; `native/lookups.c` has it too
 _EIGHT_BYTES: Final = 1 << 63  # the C code reads only numbers of this size
 
 
@@ -37,7 +36,7 @@ def part_version(key: Key, entry: Entry | None) -> TagVersion:
     if entry is None:
         return key, 0, _ABSENT
     if _is_loaded(entry):
-        return key, entry[AS_OF], _hash_of(entry) << 32 | entry[STAMP] % _PRIME
+        return key, entry[AS_OF], _hash_of(entry) << 32 | stamp_hash(entry[STAMP])
     return key, entry[STAMP], entry[ORIGIN]
 
 
@@ -56,7 +55,7 @@ def is_unchanged(part: TagVersion, entry: Entry | None, latest: Callable[[Key], 
     if time != just_after(time):  # it is a stamp, so the part was not loaded
         return False
     of_value, of_stamp = divmod(digest, 1 << 32)
-    is_same_load = entry[AS_OF] == time and entry[STAMP] % _PRIME == of_stamp
+    is_same_load = entry[AS_OF] == time and stamp_hash(entry[STAMP]) == of_stamp
     return is_same_load or (_is_loaded(entry) and _hash_of(entry) == of_value)
 
 

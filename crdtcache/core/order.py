@@ -69,6 +69,11 @@ def marked(as_of: int, mark: int) -> int:
     return as_of + (mark - as_of) % STEP
 
 
+def stamp_hash(stamp: int) -> int:
+    """A 32-bit hash of `stamp`, as in `native/stamps.h`."""
+    return stamp % 4_294_967_291  # a prime
+
+
 def has_kind(stamp: int) -> bool:
     """Whether the write with this `stamp` is pinned, has tags or is a guard."""
     return stamp % STEP != 0

@@ -30,4 +30,10 @@ static inline bool is_touch_of_session(uint64_t touch) { return touch & SESSION 
 /* Whether this is the `as_of` of a load, a fill or a save. Their marks are odd (`crdtcache.core.order`). */
 static inline bool has_mark(uint64_t as_of) { return as_of % 2; }
 
+/* Whether it is that of a load. */
+static inline bool has_mark_of_load(uint64_t as_of) { return stamp_kind(as_of) == STEP - 1; }
+
+/* `crdtcache.core.order.stamp_hash`. */
+static inline uint32_t stamp_hash(uint64_t stamp) { return stamp % 4294967291u; }
+
 #endif
