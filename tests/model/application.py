@@ -14,10 +14,10 @@ from typing import Any, NamedTuple
 from django.db import connection, transaction
 
 from crdtcache import MISSING, StateError
-from crdtcache.config.times_and_sizes import DEFAULT
-from crdtcache.contrib._shared.first_use import FirstUse
 from crdtcache.cache.running import inside
+from crdtcache.config.times_and_sizes import DEFAULT
 from crdtcache.context_variables import assigned
+from crdtcache.contrib._shared.first_use import FirstUse
 from crdtcache.contrib.django import CrdtCache
 from crdtcache.loading.functions.cached import Cached
 from tests.model.arguments import SPANS

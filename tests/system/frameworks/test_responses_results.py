@@ -537,3 +537,20 @@ def test_a_page_ends_with_the_value_that_its_own_request_has_filled(serve, way):
         cache.delete("flag")
         cache.delete_memoized(memoized, *["flag"] * (way == "memoize"))
     assert web.get("/").json() == ["on"]
+
+
+def test_a_page_does_not_keep_a_value_whose_fill_a_delete_has_beaten():
+    node, flags = Node(listen=None), ["on"]
+
+    def read():
+        if (found := node.get("flag")) is None:
+            found = flags[-1:]
+            if found == ["on"]:
+                flags.append("off")
+                contextvars.Context().run(node.delete, "flag")
+            node.set("flag", found)
+        return found
+
+    web = site_with(read, node)
+    assert [web.get("/").json() for _ in range(2)] == [["on"], ["off"]]
+    assert statuses(web) == [HIT, HIT]
