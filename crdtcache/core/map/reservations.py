@@ -372,7 +372,7 @@ class Reservations:
             return False
         if not _is_proposal(entry):
             # A save is dated back, perhaps to before the winner that it has found.
-            return entry[STAMP if kind_of_write(entry) is Write.SAVE else AS_OF] > winner.stamp
+            return (entry[STAMP] if kind_of_write(entry) is Write.SAVE else entry[AS_OF]) > winner.stamp
         # An `add` is backdated by `load_ms`, or to the last change that its writer knew or had to presume.
         follows_change = stamp_ms(entry[STAMP]) - stamp_ms(entry[AS_OF]) < self._map.tuning.load_ms()
         return follows_change and not is_presumed(entry[AS_OF]) and entry[AS_OF] > winner.stamp
