@@ -338,9 +338,11 @@ def test_refreshes_are_bounded_and_end_at_close():
     source.gate.set()
     source.cache.close(120)
     assert source.cache._flights.background.is_idle()
+    assert len(source.threads) == len(keys) + MOST_RUNS
+    source.threads.clear()
     source.load(keys[-1])
     source.settle()
-    assert len(source.threads) == len(keys) + MOST_RUNS
+    assert set(source.threads) <= {threading.current_thread()}  # a closed follower misses, and its caller loads
 
 
 @LOOPS
