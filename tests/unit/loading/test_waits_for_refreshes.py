@@ -10,7 +10,6 @@ from crdtcache import Node
 from crdtcache.loading.misses import miss
 from crdtcache.loading.refresh import failure_backoff
 from crdtcache.testing import FakeClock
-from crdtcache.timeouts import TIMEOUTS
 from tests.memory import MemoryCluster
 from tests.waiting import aeventually
 
@@ -40,6 +39,11 @@ class Database:
     def hang(self):
         self.queries.clear()
         self.gate.clear()
+
+    def let_runs_hang(self):
+        """Date the refreshes that are running back by an hour."""
+        running = self.row._loader.pace.failures.running
+        running.update({run: began_s - 3_600 for run, began_s in running.items()})
 
     def answer(self, outcome):
         self.outcome = outcome
@@ -113,24 +117,37 @@ async def test_the_soft_timeout_ends_the_wait_for_another_node(soft_timeout, got
 
 
 @in_asyncio
-async def test_nobody_with_an_old_result_waits_for_a_hung_refresh(monkeypatch):
+async def test_one_slow_refresh_gives_nobody_an_old_result():
     database = await stale()
-    refresh = await database.running(0)
-    monkeypatch.setattr(TIMEOUTS, "quick_flight_s", 0.01)
-    assert (await database.row(0), refresh.done()) == ("old", False)
+    calls = [await database.running(0)]
+    database.let_runs_hang()
+    calls += [await database.waiting(0), await database.running(1), await database.running(2)]
+    database.answer("new")
+    assert await asyncio.gather(*calls) == ["new"] * 4
 
 
 @in_asyncio
-async def test_behind_a_hung_refresh_only_one_caller_probes_and_those_without_a_result_go_on(monkeypatch):
-    database = await stale()
-    calls = [await database.running(0)]
-    monkeypatch.setattr(database.row._loader.pace, "usual_s", 0.0)
-    monkeypatch.setattr(TIMEOUTS, "quick_flight_s", 0.0)
+async def test_a_soft_timeout_gives_nobody_an_invalidated_result():
+    database = await stale(soft_timeout=0)
+    database.row.invalidate(1, keep_stale=True)
+    calls = [await database.running(0), await database.running(1)]
+    database.let_runs_hang()
+    calls.append(await database.waiting(1))
+    database.answer("new")
+    assert await asyncio.gather(*calls) == ["new"] * 3
+
+
+@pytest.mark.parametrize(("options", "hangs"), [({}, 3), ({"soft_timeout": "1m"}, 1)])
+@in_asyncio
+async def test_behind_hung_refreshes_only_one_caller_probes_and_those_without_a_result_go_on(options, hangs):
+    database = await stale(**options)
+    calls = [await database.running(key) for key in range(hangs)]
+    database.let_runs_hang()
     calls.append(await database.running(3))
-    assert [await database.row(key) for key in range(4, 9)] == ["old"] * 5
+    assert [await database.row(key) for key in (0, *range(4, 9))] == ["old"] * 6
     calls.append(await database.running("cold"))
     database.answer("new")
-    assert await asyncio.gather(*calls, database.row(8)) == ["new"] * 4
+    assert await asyncio.gather(*calls, database.row(8)) == ["new"] * (hangs + 3)
 
 
 @pytest.mark.parametrize(("hosts", "probes"), [("aa", 1), ("ab", 2)])
