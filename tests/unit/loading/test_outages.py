@@ -26,6 +26,19 @@ class Source:
         return "value"
 
 
+@pytest.mark.parametrize("options", [{"cache_if": bool}, {"ttl": lambda row: 1 if row else 0}])
+def test_a_not_found_that_is_not_stored_ends_the_old_result(options):
+    cache, rows = Node(clock=(clock := FakeClock())), [{"ada": "admin"}]
+    role = cache.cached(**{"ttl": 1, **options}, stale_ttl="1h", stale_on=IndexError)(lambda user: rows[0].get(user))
+    assert role("ada") == "admin"
+    clock.tick(2)
+    rows[0].clear()
+    assert role("ada") is None
+    rows.clear()
+    with pytest.raises(IndexError):
+        role("ada")
+
+
 def test_the_pause_grows_and_ends_with_the_outage():
     source, tries = Source(), []
     source.errors[0] = TimeoutError()

@@ -428,7 +428,7 @@ def test_after_a_refresh_that_was_rejected_callers_get_the_answer_of_the_source(
     source.clock.tick(11)
     assert source.load() == 1
     source.settle()
-    assert (source.load(), source.load(), counts(source.cache)) == (3, 4, (1, 3))
+    assert (source.load(), source.load(), counts(source.cache)) == (3, 4, (1, 1))
 
 
 @pytest.mark.parametrize(("error", "answer"), [(RuntimeError("outside of a request"), 3), (TimeoutError(), 1)])
