@@ -117,6 +117,22 @@ async def test_the_soft_timeout_ends_the_wait_for_another_node(soft_timeout, got
 
 
 @in_asyncio
+async def test_a_refusal_that_another_node_gets_meanwhile_ends_the_fallback_of_a_running_refresh():
+    with MemoryCluster(2) as cluster:
+        one, two = map(Database, cluster)
+        await one.warm()
+        cluster.advance("11s")
+        calls = [await one.running(0), await one.waiting(0)]
+        cluster.advance("1s")
+        two.answer(PermissionError())
+        with pytest.raises(PermissionError):
+            await two.row.refresh(0)
+        cluster.advance()
+        one.answer(TimeoutError())
+        assert [*map(type, await asyncio.gather(*calls, return_exceptions=True))] == [TimeoutError] * 2
+
+
+@in_asyncio
 async def test_one_slow_refresh_gives_nobody_an_old_result():
     database = await stale()
     calls = [await database.running(0)]
