@@ -19,6 +19,8 @@ _OUTAGE_STATUSES: Final = frozenset({408, 429, *range(500, 600)})
 _RETRIED_STATUS: Final = re.compile(r"too many (\d{3}) error responses")
 #: A lost connection, a lack of resources, a lock's timeout, a cancelled statement or a shutdown, and a system error.
 _OUTAGE_SQLSTATES: Final = ("08", "53", "55P03", "57", "58")
+#: MySQL denies a table, a column or a routine, or a routine signals an error. Its drivers raise `OperationalError`.
+_MYSQL_REFUSALS: Final = (1142, 1143, 1370, 1644)
 #: The codes that gRPC maps to the statuses of an outage, and those that it maps to a refusal.
 _GRPC_OUTAGES: Final = frozenset({"UNAVAILABLE", "DEADLINE_EXCEEDED", "RESOURCE_EXHAUSTED", "INTERNAL", "UNKNOWN"})
 _GRPC_REFUSALS: Final = frozenset({"NOT_FOUND", "PERMISSION_DENIED", "UNAUTHENTICATED"})
@@ -72,9 +74,13 @@ def _by_status(error: BaseException) -> ErrorKind | None:
 
 
 def _by_code(error: BaseException) -> ErrorKind | None:
-    """By the SQLSTATE of a database, or the status code of gRPC."""
+    """By the SQLSTATE or error number of a database, or the status code of gRPC."""
     if str(getattr(error, "sqlstate", "")).startswith(_OUTAGE_SQLSTATES):
         return ErrorKind.OUTAGE
+    if type(error).__name__ == "OperationalError":
+        of_driver = getattr(error, "orig", None) or error  # SQLAlchemy wraps it
+        if of_driver.args and of_driver.args[0] in _MYSQL_REFUSALS:
+            return ErrorKind.REFUSAL
     is_of_grpc = any(kind.__name__ == "RpcError" for kind in type(error).__mro__)
     if is_of_grpc and callable(code := getattr(error, "code", None)):
         name = getattr(code(), "name", "")
