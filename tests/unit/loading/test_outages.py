@@ -28,11 +28,11 @@ class Source:
 
 @pytest.mark.parametrize("options", [{"cache_if": bool}, {"ttl": lambda row: 1 if row else 0}])
 def test_a_not_found_that_is_not_stored_ends_the_old_result(options):
-    cache, rows = Node(clock=(clock := FakeClock())), [{"ada": "admin"}]
-    role = cache.cached(**{"ttl": 1, **options}, stale_ttl="1h", stale_on=IndexError)(lambda user: rows[0].get(user))
+    cache, rows = Node(clock=(clock := FakeClock())), ["admin"]
+    role = cache.cached(**{"ttl": 1, **options}, stale_ttl="1h", stale_on=IndexError)(lambda user: rows[0] or None)
     assert role("ada") == "admin"
     clock.tick(2)
-    rows[0].clear()
+    rows[0] = ""
     assert role("ada") is None
     rows.clear()
     with pytest.raises(IndexError):
