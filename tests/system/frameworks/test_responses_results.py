@@ -356,9 +356,29 @@ def test_a_page_outlasts_an_outage_only_if_its_result_does(stale_ttl):
     clock.tick(11)
     if stale_ttl:
         assert shown(web) == (1, MISS)  # from the stale result
+        clock.tick(1)
     divisors.append(0)
     with nullcontext() if stale_ttl else pytest.raises(ZeroDivisionError):
         assert shown(web) == (1, "crdtcache; fwd=stale")
+
+
+@anywhere
+def test_in_an_outage_an_unchanged_page_is_rendered_once_a_second(serve):
+    shop = Shop(Node(clock=(clock := FakeClock())), {"tea": 1}, ttl=10, stale_ttl="1h", stale_on=KeyError)
+    own_rows = [0]
+    web = serve(lambda: [shop.price("tea") + own_rows[-1]], shop.cache, stale_ttl="1h")
+    assert statuses(web) == [MISS, HIT]
+    shop.database.clear()
+    clock.tick(11)
+    assert [shown(web), shown(web)] == [(1, MISS), (1, HIT)]
+    own_rows.append(5)
+    clock.tick(1)
+    assert [shown(web), shown(web)] == [(6, MISS)] * 2
+    own_rows.pop()
+    assert [shown(web), shown(web)] == [(1, MISS), (1, HIT)]
+    shop.database["tea"] = 2
+    shop.price.invalidate("tea")
+    assert shown(web) == (2, MISS)
 
 
 @pytest.mark.parametrize("key", ["price:{item}", None])
