@@ -149,10 +149,8 @@ def test_no_byte_of_a_value_crosses_through_partitions_restarts_rounds_and_takeo
     assert not any(each.to_bytes(8) in tap["between"] for each in hashes)
 
 
-@pytest.mark.parametrize(
-    ("call", "count", "gap_s", "most"), [("load", 40, 0, 400), ("load", 12, 0.5, 400), ("set", 40, 0.01, 250)]
-)
-def test_the_bytes_that_a_value_of_20_kb_costs_another_region(tap, world, call, count, gap_s, most):
+@pytest.mark.parametrize(("call", "count", "gap_s"), [("load", 40, 0), ("load", 12, 0.5), ("put", 40, 0.01)])
+def test_the_bytes_that_a_value_of_20_kb_costs_another_region(tap, world, call, count, gap_s):
     cluster, value = world(secret="regions-3fJq8ZkX1vLr7TbN5mHc2WdY9sGa"), os.urandom(20_000)
     page = cluster[0].cached(key="page:{n}", ttl="1h", regional=True)(lambda n: cluster.advance("5ms") or value)
     page(-1)
@@ -167,7 +165,7 @@ def test_the_bytes_that_a_value_of_20_kb_costs_another_region(tap, world, call, 
     cluster.advance(busy_s)
     each = (busy - (len(tap["between"]) - busy)) / count / 2
     print(f"{call}, {gap_s} s apart: {each:.0f} bytes")
-    assert each <= most
+    assert each <= 400  # a `put` has two frames, because its removal of other versions leaves at once
 
 
 def test_an_evicted_value_is_fetched_within_its_region(world):
@@ -357,11 +355,10 @@ def test_a_save_does_not_bring_an_invalidated_value_back(world):
 
 def test_a_save_invalidates_the_results_that_were_built_from_the_former_value():
     node = Node(region="eu")
-    carts = node.namespace("user", regional=True)
     profile = node.cached(key="user:{number}", regional=True)(lambda number: "loaded")
     page = node.cached(key="page", regional=True)(lambda: [profile(1)])
     for value in "abc":
-        carts["1"] = value
+        profile.put(value, 1)
         assert page() == [value]
 
 
