@@ -16,6 +16,9 @@ ORMS = ["django", "sqlalchemy"]
 
 
 class Named(DeclaredTable):
+    def cache(self):
+        return None
+
     def names(self):
         return [self.model]
 
