@@ -17,6 +17,7 @@ KEYS = [f"job{number}" for number in range(40)]
 
 @pytest.mark.parametrize("on_replicas", [True, False])
 @pytest.mark.parametrize("old", ["replica", "follower"])
+@pytest.mark.sampled
 def test_each_event_is_handled_once(old, on_replicas, last_release):
     with ExitStack() as stack:
         first = stack.enter_context(running(last_release if old == "replica" else TOP))

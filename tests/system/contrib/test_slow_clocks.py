@@ -132,6 +132,7 @@ def two_shops(one_copy_per_host, behind_s):
 @ROLES
 @pytest.mark.parametrize("takes", [0, 0.2], ids=["stored", "running"])
 @pytest.mark.parametrize("behind_s", [0.03, 0.45])
+@pytest.mark.sampled
 def test_the_second_invalidation_holds_and_costs_one_load(one_copy_per_host, takes, behind_s):
     def change(host, ending, row):
         rows[item] = row

@@ -56,6 +56,7 @@ def reload(sim, gap_s, boot_s=0.0):
 
 @pytest.mark.parametrize(("path", "lost_s"), [("data", 0.1), (None, 4), ("data", 40)])
 @pytest.mark.parametrize(("gap_s", "boot_s"), [(0, 2), (0, 15), (1, 0), (10, 0)])
+@pytest.mark.sampled
 def test_a_reload_does_not_wait_for_a_lost_host(path, lost_s, gap_s, boot_s):
     with hosts(path=path) as sim:
         sim.fault("cut", "node-2", 90)

@@ -19,6 +19,7 @@ def found(sim, hosts):
 
 @pytest.mark.parametrize("stop", ["deploy", "power"])
 @pytest.mark.parametrize("other_is_first", [False, True])
+@pytest.mark.sampled
 def test_an_outlived_folder_revives_nothing(stop, other_is_first):
     with cluster_of(2) as sim:
         sim.call("set", "ended", 1, at="node-1")
