@@ -89,6 +89,8 @@ def main(orm, database):
         rounds = [[pipe.send(name) or pipe.recv() for pipe in pipes] for _ in range(ROUNDS)]
         plain_s, declared_s = map(min, zip(*rounds, strict=True))
         print(f"{name:20} {1e6 * plain_s:8.1f} µs {declared_s / plain_s - 1:+7.1%}")
+    for pipe in pipes:
+        pipe.send("")  # its process ends
 
 
 if __name__ == "__main__":
