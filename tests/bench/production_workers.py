@@ -29,7 +29,7 @@ def _leave() -> None:
     node().close()
 
 
-def _end_replicas(folder: Path) -> None:
+def end_replicas(folder: Path) -> None:
     """They would wait for new workers, because this process is the supervisor of the former ones."""
     for pid in replicas_in(folder):
         os.kill(pid, signal.SIGTERM)
@@ -40,7 +40,7 @@ def start_workers(
     stack: ExitStack, folder: Path, hosts: int, followers: int = 0, **first: str
 ) -> list[ProcessPoolExecutor]:
     """The workers of the hosts with replicas, and then of those that only follow. `first`: variables of the first."""
-    stack.callback(_end_replicas, folder)
+    stack.callback(end_replicas, folder)
     variables = in_production(folder, hosts)
     variables += [following(folder, variables[0]) for _ in range(followers)]
     variables[0].update(first)

@@ -1,0 +1,75 @@
+"""The calls of users. Each case is a context manager, whose value prepares a round and returns the call to count."""
+
+import asyncio
+from contextlib import contextmanager
+from functools import partial
+
+from crdtcache.contrib.middleware import CrdtCacheASGI
+from crdtcache.contrib.sessions import Sessions
+from tests.bench.processes import TIMEOUT_S
+from tests.bench.production_workers import node
+
+
+@contextmanager
+def django_delete():
+    """A `delete` outside of a request, which waits for the region by itself."""
+    from django.conf import settings
+    from django.core.cache import caches
+
+    backend = {"BACKEND": "crdtcache.contrib.django.CrdtCache", "OPTIONS": {"WAIT": TIMEOUT_S}}
+    settings.configure(CACHES={"default": backend}, SECRET_KEY="not a secret" * 5)
+    cache = caches["default"]
+
+    def prepare(number):
+        cache.set(f"row:{number}", {"id": number})
+        assert cache.node.wait_replicated(to="region", timeout=TIMEOUT_S)
+        return partial(cache.delete, f"row:{number}")
+
+    yield prepare
+
+
+@contextmanager
+def _page(*, misses=False, deletes=False):
+    """An ASGI request that reads a session and ten cached rows."""
+    sessions = Sessions(node())
+    token = sessions.log_in("ann")
+
+    @node().cached(key="page-row:{name}")
+    async def row(name):
+        return {"id": name}
+
+    async def view(scope, _, send):
+        assert await sessions.aget(token)
+        for name in scope["rows"]:
+            await row(name)
+        if scope["deleted"]:
+            row.invalidate(scope["deleted"])
+        await send({"type": "http.response.start", "status": 200, "headers": []})
+        await send({"type": "http.response.body", "body": b""})
+
+    async def ignore(*_):
+        pass
+
+    app = CrdtCacheASGI(view, timeout=TIMEOUT_S)
+
+    def get(rows, deleted=None):
+        scope = {"type": "http", "method": "GET", "path": "/", "headers": [], "rows": rows, "deleted": deleted}
+        loop.run_until_complete(app(scope, ignore, ignore))
+
+    def prepare(number):
+        rows = [*"abcdefghi", f"new {misses} {deletes} {number}" if misses else "j"]
+        get([*"abcdefghij", f"old {number}"])
+        assert node().wait_replicated(to="region", timeout=TIMEOUT_S)
+        return partial(get, rows, f"old {number}" if deletes else None)
+
+    with asyncio.Runner() as runner:
+        loop = runner.get_loop()
+        yield prepare
+
+
+CASES = {
+    "django-delete": django_delete,
+    "page-of-hits": _page,
+    "page-with-miss": partial(_page, misses=True),
+    "page-with-delete": partial(_page, misses=True, deletes=True),
+}
