@@ -47,6 +47,17 @@ def test_a_close_in_an_outage_does_not_wait_if_the_peer_has_everything():
         assert sim.now - began < 1
 
 
+def test_a_close_does_not_wait_for_the_goodbye_of_a_host_that_has_just_died():
+    with Simulation(itself, 3) as sim:
+        sim.call("set", "order", "paid", at="node-1")
+        sleep(3)
+        sim.fault("power", "node-2", 60)
+        began = sim.now
+        sim.call("close", at="node-1")
+        assert sim.now - began < 1
+        assert sim.call("get", "order", at="node-3") == "paid"
+
+
 @pytest.mark.parametrize("neighbours", [0, 1])
 def test_a_close_does_not_wait_for_a_killed_replica_that_has_a_successor(neighbours):
     settings = {"one_copy_per_host": "process", "maxsize": 10, "close_timeout": 25}
