@@ -19,9 +19,9 @@ class Redis:
     def __init__(self, cache: Cache) -> None:
         self._cache, self._world, self._find = cache, cache._world, cache._in_memory
 
-    def _put(self, key, value, expires: float, tags=(), *, pinned: bool = False) -> None:
+    def _put(self, key, value, expires: float, tags=(), **flags: bool) -> None:
         self._world.invalidate(key)
-        self._world.store(Slot(key), value, expires, tags, pinned=pinned)
+        self._world.store(Slot(key), value, expires, tags, **flags)
 
     def _expiry(self, lifetime: tuple, old: Entry | None = None) -> float:
         match lifetime:
@@ -77,7 +77,8 @@ class Redis:
     def _rewrite(self, key, change) -> str:
         old = self._find(key)
         text = change(_text(old) or "")
-        self._put(key, text, self._expiry(("KEEPTTL",), old), old.tags if old else ())
+        of_function = bool(old and old.of_function)  # the value keeps its hidden tag, like all others
+        self._put(key, text, self._expiry(("KEEPTTL",), old), old.tags if old else (), of_function=of_function)
         return text
 
     def append(self, key, word):
