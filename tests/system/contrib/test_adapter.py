@@ -84,7 +84,8 @@ FIRST_REQUESTS = {
 @pytest.mark.parametrize("host", FIRST_REQUESTS)
 def test_the_first_request_after_a_restart_finds_the_sessions_of_the_others(host):
     with Node(listen="127.0.0.1:0", cluster="shop") as peer:
-        peer["session" if "django" not in host else ":1:session"] = "Ada"
+        prefix = ":1:" if "django" in host else "flask_cache_:" if host == "flask" else ""
+        peer[f"{prefix}session"] = "Ada"
         url = f"crdtcache://{peer.status()['address']}/shop?listen=127.0.0.1:0"
         script(f"URL = {url!r}\n" + textwrap.dedent(FIRST_REQUESTS[host]))
 
