@@ -78,9 +78,7 @@ class Changes:
 
         needs_any = moment.heard is not None and not all(map(is_own_tag, keys))
         too_early = just_before(moment.wall_ms - self.slow_ms)
-        return self._state.decide_by_versions(
-            decide, [*keys, ANY] if needs_any else keys, too_early, full_wait=full_wait
-        )
+        return self._state.decide(decide, [*keys, ANY] if needs_any else keys, full_wait=full_wait, since=too_early)
 
     def has_changed(self, key: Key, moment: Moment) -> bool:
         """As `since`, inside a decision that names `key` and `ANY`. A key without an answer counts as changed."""

@@ -224,6 +224,31 @@ def test_a_worker_decides_on_its_own_writes_while_its_replica_is_stalled(host):
         assert worker("cache.get('a')") is None
 
 
+def test_a_touch_and_a_first_increment_ask_nothing_and_show_before_they_are_applied(host):
+    with Worker(host) as replica, Worker(host, replica.address) as worker:
+        assert worker("cache.wait_ready(60)")
+        replica("setattr(sys.modules['crdtcache.timeouts'].TIMEOUTS, 'shared_absence_ms', 60_000)")
+        worker("cache.set_many({'longer': 'a', 'ended': 'b', 'number': 40}, ttl=600) and None")
+        worker("[cache.set('tagged', 'c', ttl=600, tags=['t']), cache.invalidate_tags('t')] and None")
+        worker("[cache.delete('new'), cache.wait_replicated(to='region'), time.sleep(0.005)] and None")
+        assert worker("cache.touch('tagged', 60)") is False
+        before = worker(ASKED)
+        replica.freeze()
+        try:
+            worker("setattr(cache._state.backend, 'lease_ms', int(1_000 * time.time()) + 60_000)")
+            touched = worker("[cache.touch('longer', 5), cache.touch('longer', 7_200), cache.touch('new', 60)]")
+            counted = worker("[cache.incr('new'), cache.incr('new'), cache.incr('number', 2), cache['number']]")
+            shown = worker("[cache['longer'], cache.ttl('longer') > 7_000, cache.touch('ended', 0.001)]")
+            ended = worker("time.sleep(0.005) or cache.get('ended')")
+            asked = worker(ASKED) - before
+        finally:
+            replica.process.send_signal(signal.SIGCONT)
+        assert (touched, counted, shown) == ([True, True, False], [1, 2, 42, 42], ["a", True, True])
+        assert (ended, asked) == (None, 0)
+        assert worker("cache.wait_replicated(to='region', timeout=30).ok")
+        assert replica("[cache['new'], cache['number'], cache.ttl('longer') > 7_000]") == [2, 42, True]
+
+
 def test_a_closed_worker_misses_even_what_it_wrote(host):
     with Worker(host) as replica, Worker(host, replica.address) as worker:
         assert worker("cache.wait_ready(60)")
