@@ -2,7 +2,7 @@
 
 A lookup with a default would take a missing part for "nothing has happened", and the cache would store a wrong result.
 So code asks here first. If the part is missing, that code takes its safe way: a miss, a query or an error.
-`docs/platforms.md` lists the parts.
+`docs/contributing.md` lists the parts.
 """
 
 import functools

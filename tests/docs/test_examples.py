@@ -71,11 +71,31 @@ def test_the_examples_run_in_order_and_print_what_the_page_says(page, world, cap
             assert doctest.OutputChecker().check_output(f"{want}\n", f"{got}\n", doctest.ELLIPSIS), (got, want)
 
 
-def test_the_example_of_the_readme_runs_as_a_script_without_peers():
+SHOP_OF_THE_README = """
+from sqlalchemy import StaticPool, create_engine
+from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, sessionmaker
+
+class Base(DeclarativeBase): ...
+
+class Plan(Base):
+    __tablename__ = "plan"
+    name: Mapped[str] = mapped_column(primary_key=True)
+    price: Mapped[int]
+
+engine = create_engine("sqlite://", poolclass=StaticPool)
+Base.metadata.create_all(engine)
+Session = sessionmaker(engine)
+with Session.begin() as session:
+    session.add(Plan(name="gold", price=10))
+"""
+
+
+def test_the_example_of_the_readme_runs_as_a_script_without_peers(tmp_path):
     [example] = examples("README.md")
+    (tmp_path / "shop.py").write_text(SHOP_OF_THE_README)
     variables = {name: text for name, text in os.environ.items() if not name.startswith("CRDTCACHE_")}
-    variables["CRDTCACHE_LISTEN"] = "127.0.0.1:0"
-    command = [sys.executable, "-c", example]
+    variables |= {"CRDTCACHE_LISTEN": "127.0.0.1:0", "PYTHONPATH": str(tmp_path)}
+    command = [sys.executable, "-c", example + "price('gold'); assert price.cache_info().hits == 1"]
     done = subprocess.run(command, env=variables, cwd=TOP, capture_output=True, text=True, timeout=60, check=False)
     assert (done.returncode, done.stdout.splitlines(), without_warnings(done.stderr)) == (0, promised(example), "")
 

@@ -121,20 +121,20 @@ def run(folder: Path, files, *paths):
 
 @pytest.mark.slow
 def test_fastapi_with_its_cached_page(tmp_path):
-    app, _, page = examples("docs/guide/web.md")
+    app, _, page, _ = examples("docs/guide/web.md")
     run(tmp_path, {"service": app + page + LOG_IN_FASTAPI}, "/name", "/welcome")
 
 
 @pytest.mark.slow
 def test_flask(tmp_path):
-    _, app, _ = examples("docs/guide/web.md")
+    _, app, _, _ = examples("docs/guide/web.md")
     run(tmp_path, {"service": app + LOG_IN_FLASK}, "/name")
 
 
 @pytest.mark.slow
 def test_django(tmp_path):
     needed("django")
-    settings, models, views = examples("docs/guide/django.md")
+    settings, models, views, _ = examples("docs/django.md")
     (tmp_path / "shop").mkdir()
     (tmp_path / "shop/__init__.py").write_text(SHOP_OF_DJANGO)
     (tmp_path / "shop/models.py").write_text(models)

@@ -15,6 +15,7 @@ from crdtcache.cache.events.event import KINDS
 from crdtcache.cli.commands import _parser
 from crdtcache.config.env_and_url import READABLE
 from crdtcache.config.settings import ARGUMENTS
+from crdtcache.core.stats import COUNTERS, GAUGES
 from crdtcache.server.http.host_metrics import HostMetrics
 from crdtcache.server.http.metrics import metrics
 from crdtcache.telemetry.conditions import KINDS as CONDITION_KINDS
@@ -54,20 +55,22 @@ def test_every_kind_of_event_is_in_the_table():
     assert sorted(quoted("docs/events.md", "kind")) == sorted(KINDS)
 
 
-def test_every_key_of_stats_and_status_is_in_a_table():
-    counters = [name for page in ("docs/monitoring.md", "docs/design.md") for name in quoted(page, "in `stats()`")]
-    assert sorted(counters) == sorted(Node().stats())
+def test_every_key_of_status_is_in_a_table():
     assert sorted(quoted("docs/monitoring.md", "in `status()`")) == sorted(Node().status())
 
 
-def test_every_metric_is_named():
-    """The page gives one rule for the counters of `stats()`."""
+def test_every_number_of_stats_has_a_help_text_and_the_page_names_no_other():
+    assert sorted([*COUNTERS, *GAUGES]) == sorted(Node().stats())
+    assert set(quoted("docs/monitoring.md", "in `stats()`")) <= set(Node().stats())
+
+
+def test_every_metric_has_a_help_text_and_the_page_names_no_other():
     status = Node().status()
-    exported = {metric.name for metric in [*metrics(status), *HostMetrics(lambda _: {**status, "pid": 1}).scrape()[1]]}
-    by_rule = {f"crdtcache_{name}_total" for name in status["stats"]}
+    exported = [*metrics(status), *HostMetrics(lambda _: {**status, "pid": 1}).scrape()[1]]
+    assert [metric.name for metric in exported if not metric.help] == []
     named = set(re.findall(r"`(crdtcache_\w+)`", PAGES["docs/monitoring.md"]))
-    assert exported - by_rule - named == set()
-    assert named - exported == set()
+    assert named
+    assert named <= {metric.name for metric in exported}
 
 
 def test_every_command_and_option_is_named():

@@ -1,4 +1,4 @@
-"""docs/platforms.md has every private name of other code that the package uses."""
+"""docs/contributing.md has every private name of other code that the package uses."""
 
 import ast
 import re
@@ -35,7 +35,8 @@ def test_the_page_has_every_private_name():
             own |= defined
             if "testing" not in path.relative_to(TOP).parts:
                 used |= dict.fromkeys(names, path.name)
-    listed = set(re.findall(r"`(\w+)`", (TOP / "docs/platforms.md").read_text(encoding="utf-8")))
+    guide = (TOP / "docs/contributing.md").read_text(encoding="utf-8")
+    listed = set(re.findall(r"`(\w+)`", guide.partition("\n## Patches and private parts\n")[2]))
     foreign = {name: path for name, path in used.items() if re.fullmatch(r"_(?!crdtcache)[a-z]\w+", name)}
     assert "_captured_signals" in foreign
     assert {name: path for name, path in foreign.items() if name not in own | PUBLIC | listed} == {}

@@ -1,4 +1,4 @@
-"""Each test fails when a library changes a part that docs/platforms.md lists."""
+"""Each test fails when a library changes a part that docs/contributing.md lists."""
 
 import _ssl
 import abc

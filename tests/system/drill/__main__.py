@@ -138,7 +138,7 @@ def drill_units(site):
 
 def run_inside(chosen):
     checkout = chosen.checkout.resolve()
-    names = ("production.md", "deploying.md", "guide/web.md", "guide/django.md")
+    names = ("production.md", "deploying.md", "guide/web.md", "django.md")
     page = "".join((checkout / "docs" / name).read_text() for name in names)
     has_pods = chosen.supervisor == "kubernetes"
     recipe = (recipes.kubernetes if has_pods else recipes.systemd)(page, chosen.framework)

@@ -205,7 +205,7 @@ def drill(site, replica_recipe, probe):
 
 def run_inside(framework):
     checkout = Path(__file__).parents[3]
-    names = ("production.md", "deploying.md", "guide/web.md", "guide/django.md")
+    names = ("production.md", "deploying.md", "guide/web.md", "django.md")
     page = "".join((checkout / "docs" / name).read_text() for name in names)
     web, replica, probe = recipes.kubernetes_following(page, framework)
     site = Site(web, checkout, has_pods=True)

@@ -13,7 +13,7 @@ from tests.pages import PAGES, TOP, examples, needs_a_host
 
 SECRET = "k3-Vq8_example_secret_of_the_tests"
 USED = {  # page, a part of the example -> code that uses it; a peer has "known"
-    ("docs/guide/django.md", "CrdtCacheMiddleware"): """
+    ("docs/django.md", "CrdtCacheMiddleware"): """
         from django.conf import settings
         from django.core.cache import cache
         from django.core.wsgi import get_wsgi_application
@@ -164,7 +164,7 @@ USED = {  # page, a part of the example -> code that uses it; a peer has "known"
         cache.clear()
         assert cache.node["known"] == 1
     """,
-    ("docs/django.md", "# Django, in settings.py"): """
+    ("docs/django.md", "LOCATION"): """
         from django.conf import settings
         CACHES["default"]["LOCATION"] = CACHES["default"]["LOCATION"].replace("10.0.0.", "127.0.0.")
         CACHES["default"]["OPTIONS"]["listen"] = "127.0.0.1:0"
@@ -176,7 +176,7 @@ USED = {  # page, a part of the example -> code that uses it; a peer has "known"
         cache.set("a", [1])
         assert cache.get("a") == [1] and cache.node.maxsize == 50_000 and cache.node.cluster == "shop"
     """,
-    ("docs/guide/django.md", "NAMESPACE"): """
+    ("docs/django.md", "NAMESPACE"): """
         from django.conf import settings
         settings.configure(CACHES=CACHES, SESSION_CACHE_ALIAS=SESSION_CACHE_ALIAS, SECRET_KEY="tests only")
         from django.contrib.sessions.backends.cache import SessionStore
@@ -196,21 +196,27 @@ USED = {  # page, a part of the example -> code that uses it; a peer has "known"
         assert (plans(), prices(1), prices(2), prices.cache_info().hits) == (["gold"], [7], [], 1)
         engine.dispose()
     """,
-    ("docs/django.md", "# Django and Celery"): """
-        from django.conf import settings
-        default = {"BACKEND": "crdtcache.contrib.django.CrdtCache"}
-        pages = {**default, "OPTIONS": {"NAMESPACE": "pages"}}
-        settings.configure(CACHES={"default": default, "pages": pages}, ALLOWED_HOSTS="*")
-        from django.core.cache import cache
-        from django.http import HttpResponse
-        from django.test import RequestFactory
-        from django.views.decorators.cache import cache_page
-        prices = iter("78")
-        view = cache_page(600, cache="pages")(lambda request: HttpResponse(next(prices)))
-        cache.set("session", 1)
-        assert [view(RequestFactory().get("/")).content for _ in range(2)] == [b"7", b"7"]
-        forget_pages()
-        assert view(RequestFactory().get("/")).content == b"8" and cache.get("session") == 1
+    ("docs/guide/web.md", "def choose_tenant"): """
+        import sqlite3, time, warnings
+        warnings.filterwarnings("ignore", "Using `httpx` with")
+        from fastapi.testclient import TestClient
+        from sqlalchemy import event
+
+        def shown():
+            return [TestClient(app).get("/prices", headers={"tenant": name}).json() for name in ("acme", "zed")]
+
+        assert shown() == shown() == [[1], [2]] and prices.cache_info().hits == 2
+        with Session.begin() as session:
+            session.get_one(Product, "acme").price = 3
+        assert shown() == [[3], [2]] and prices.cache_info().hits == 3
+
+        @event.listens_for(engine, "do_execute")
+        def refuse(*_):
+            raise sqlite3.OperationalError("unable to open database file")
+
+        with time_machine.travel(time.time() + 120):
+            assert shown() == [[3], [2]] and cache.stats()["stale_answers"] == 2
+        engine.dispose()
     """,
     ("docs/moving-from-redis.md", "bridge.django.Bridge"): """
         from django.conf import settings
@@ -264,6 +270,28 @@ BEFORE = {  # what the rest of the project would have done
         with Session(engine) as setup, setup.begin():
             setup.add_all([User(id=1, credits=10), User(id=2, credits=20)])
     """),
+    ("docs/guide/web.md", "def choose_tenant"): textwrap.dedent("""
+        import logging, os, sys, time_machine
+        from fastapi import Header
+        from sqlalchemy.orm import sessionmaker
+        from sqlmodel import Field, SQLModel, StaticPool, create_engine
+
+        class Product(SQLModel, table=True):
+            tenant: str = Field(primary_key=True)
+            price: int
+
+        def verified_tenant(tenant: str = Header()):
+            return tenant
+
+        os.environ["CRDTCACHE_PRIVATE"] = "1"  # such a cache follows time-machine
+        logging.disable(logging.WARNING)
+        engine = create_engine("sqlite://", poolclass=StaticPool, connect_args={"check_same_thread": False})
+        SQLModel.metadata.create_all(engine)
+        Session = sessionmaker(engine)
+        with Session.begin() as setup:
+            setup.add_all([Product(tenant="acme", price=1), Product(tenant="zed", price=2)])
+        sys.modules["shop"] = sys.modules[__name__]
+    """),
     ("docs/responses.md", "FastAPI("): textwrap.dedent("""
         import dataclasses, fastapi
         @dataclasses.dataclass
@@ -279,10 +307,13 @@ FOUND = [(page, example) for page in PAGES for example in examples(page) if need
 
 
 def test_all_of_them_are_used_here():
-    """`tests/docs/test_main_path.py` runs the apps of the guide, on two hosts."""
-    found = [page for page, example in FOUND if "dask" not in example and not page.startswith("docs/guide")]
-    used = [page for page, _ in USED if not page.startswith("docs/guide")]
-    assert sorted(found) == sorted(used)
+    """`tests/docs/` runs the others: the example of the README, and the apps of the main path on two hosts."""
+    others = [
+        page
+        for page, example in FOUND
+        if "dask" not in example and not any(page == where and part in example for where, part in USED)
+    ]
+    assert sorted(others) == ["README.md", *["docs/django.md"] * 2, *["docs/guide/web.md"] * 3]
 
 
 @pytest.fixture(scope="module")

@@ -80,7 +80,7 @@ TABLE = [
         },
     ),
     Row("a function's `refresh` and `put`", 1, REPLACES, {_FUNCTIONS: "refresh put"}),
-    Row("a confirmed `add`", 20, RAISES, {"Node": "add(confirm) aadd(confirm)"}),
+    Row("`add` with `confirm=`", 20, RAISES, {"Node": "add(confirm) aadd(confirm)"}),
     Row("`fetch`", 10, MISSES, {_MAPS: "fetch afetch"}, "returns the default"),
     Row("`pop`", 10, RAISES, {_MAPS: "pop apop", "Node": "pop(default)"}),
     Row("`set` with a tag", 10, DELETES, {"Node": "set(tags) aset(tags)"}),
