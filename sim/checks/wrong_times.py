@@ -9,10 +9,10 @@ from itertools import pairwise
 from math import inf
 from typing import NamedTuple
 
-from crdtcache.testing.engine.clocks import CLOCK_FAULTS, MachineClock
 from crdtcache.testing.engine.timeline import MS
 from sim.checks.exemptions import correct_skew_ms, settling_ms
 from sim.checks.history import Span, merged
+from sim.engine.clocks import CLOCK_FAULTS, MachineClock
 from sim.engine.machines import Machine
 from sim.engine.plan import Plan
 

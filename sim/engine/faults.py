@@ -10,10 +10,10 @@ import random
 from collections.abc import Collection, Sequence
 from typing import Protocol
 
-from crdtcache.testing.engine.clocks import CLOCK_FAULTS
 from crdtcache.testing.engine.faults import Pairs, between
-from crdtcache.testing.engine.network import Network
 from sim.engine.adapter import SimNode
+from sim.engine.clocks import CLOCK_FAULTS
+from sim.engine.network import Network
 from sim.engine.plan import Fault, Plan
 
 __all__ = [

@@ -8,7 +8,7 @@ from contextlib import ExitStack, contextmanager
 from typing import Final
 
 from crdtcache.core.spread import catch_up, forwarding, topology
-from crdtcache.testing.engine.timeline import Engine
+from sim.engine.timeline import Engine
 
 __all__ = ["THRESHOLDS", "LoweredEngine", "lowered", "replaced"]
 

@@ -7,8 +7,8 @@ both.
 from typing import NamedTuple
 
 from crdtcache.testing.engine.timeline import SECOND
-from crdtcache.testing.pictures.history import DOWN, NOTHING, TOMBSTONE, Held
 from sim.engine.plan import Plan
+from sim.reports.key_bars import DOWN, NOTHING, TOMBSTONE, Held
 
 __all__ = ["DOWN", "NOTHING", "TOMBSTONE", "Held", "History"]
 

@@ -10,13 +10,14 @@ from collections.abc import Iterable, Sequence
 from itertools import groupby
 
 from crdtcache.testing.engine.timeline import MS
-from crdtcache.testing.pictures.chart import TOP, Axis, legend, seconds, shade, short
-from crdtcache.testing.pictures.history import NodeLane
-from crdtcache.testing.pictures.history import history as draw_history
+from crdtcache.testing.pictures.chart import TOP, legend, short
 from crdtcache.testing.pictures.svg import COLOURS, LEFT, LEVELS, Drawing
 from sim.engine.faults import SHAPES, longest_cut, sides
 from sim.engine.plan import Fault, Plan
+from sim.reports.axis import Axis, seconds, shade
 from sim.reports.history import History
+from sim.reports.key_bars import NodeLane
+from sim.reports.key_bars import history as draw_history
 from sim.reports.marks import cuts_of, in_region, in_words, mark, named, verticals
 from sim.reports.record import LostWrite, Recording
 from sim.reports.spacetime import space_time

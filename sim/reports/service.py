@@ -4,8 +4,9 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from crdtcache.testing.engine.timeline import SECOND
-from crdtcache.testing.pictures.chart import TOP, Axis, legend
+from crdtcache.testing.pictures.chart import TOP, legend
 from crdtcache.testing.pictures.svg import LEFT, Drawing
+from sim.reports.axis import Axis
 
 __all__ = ["Request", "Run", "draw", "running"]
 

@@ -3,8 +3,8 @@
 import random
 from dataclasses import replace
 
-from crdtcache.testing.engine.clocks import CLOCK_FAULTS
 from sim.engine import faults, workload
+from sim.engine.clocks import CLOCK_FAULTS
 from sim.engine.plan import Fault, Op, Plan
 from sim.scenarios import scenario
 from sim.scenarios.making import make, rng_of

@@ -16,10 +16,11 @@ from collections.abc import Iterator
 from hashlib import blake2b
 from time import process_time
 
-from crdtcache.testing.engine.timeline import SECOND, Code
+from crdtcache.testing.engine.timeline import SECOND
 from sim.engine.machines import Machine
 from sim.engine.plan import Op, Plan
 from sim.engine.runs import run
+from sim.engine.timeline import Code
 from sim.engine.world import PlannedWorld
 from sim.scenarios import find
 

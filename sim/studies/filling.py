@@ -8,10 +8,11 @@ from typing import NamedTuple
 from crdtcache.core.entry import GHOST, LIVE, STATE
 from crdtcache.core.replica import Replica
 from crdtcache.testing.engine.timeline import MS
-from crdtcache.testing.pictures.chart import TOP, Axis, legend
+from crdtcache.testing.pictures.chart import TOP, legend
 from crdtcache.testing.pictures.svg import LEFT, Drawing
 from crdtcache.tuning import Tuning
 from sim.engine.manual import World
+from sim.reports.axis import Axis
 from sim.reports.curves import Curve, curves
 
 __all__ = ["Moment", "draw_keys", "draw_memory", "fill"]

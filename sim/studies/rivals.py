@@ -17,10 +17,12 @@ from collections.abc import Callable
 from itertools import pairwise
 from typing import NamedTuple, cast
 
-from crdtcache.testing.engine.network import Endpoint, Network
+from crdtcache.testing.engine.network import Endpoint
 from crdtcache.testing.engine.rand import SeededNumbers
-from crdtcache.testing.engine.timeline import MS, Engine, Rank
+from crdtcache.testing.engine.timeline import MS, Rank
+from sim.engine.network import Network
 from sim.engine.plan import Op, PlanError
+from sim.engine.timeline import Engine
 from sim.reports.history import NOTHING, TOMBSTONE, Held, History
 from sim.studies.spread import Copy, WriteSpread
 

@@ -1,6 +1,7 @@
 """What `Simulation` shares with the simulator of the protocol: virtual time, clocks, a network, and shrinking.
 
 timeline    virtual time
+clocks      the clocks of a host
 network     links that are slow, or break
 faults      which links a fault strikes
 rand        random numbers that depend only on the seed and the decision

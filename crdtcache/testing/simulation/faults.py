@@ -209,7 +209,7 @@ class Faults:
         self._network.slow_down(*link, delay_ms=self._delays_ms[link], loss_ppm=self._losses_ppm[link], rate=rate)
 
     def _skew(self, host: Host, by_ms: int) -> None:
-        host.machine.clock.step(self._scheduler.engine.now, by_ms)
+        host.machine.clock.skew_ms += by_ms
 
     def _undo_after(self, seconds: float, undo: ExitStack) -> None:
         current().sleep(seconds)

@@ -14,12 +14,14 @@ from crdtcache.followers.protocol.messages import ADD, WRITE, Broken, Identity
 from crdtcache.followers.protocol.role_machine import RoleMachine
 from crdtcache.followers.protocol.stream_and_lease import UpstreamLink
 from crdtcache.followers.protocol.write_queue import QueuedWrite
-from crdtcache.testing.engine.rand import CoreRandom, SeededNumbers
-from crdtcache.testing.engine.timeline import MS, Code, Rank
+from crdtcache.testing.engine.rand import SeededNumbers
+from crdtcache.testing.engine.timeline import MS, Rank
 from sim.engine.adapter import LONGEST_LOAD_MS, SimNode
+from sim.engine.core_random import CoreRandom
 from sim.engine.followers.serving import Made, UpstreamProcess
 from sim.engine.followers.stream import DOWN, UP, Stream
 from sim.engine.plan import Op
+from sim.engine.timeline import Code
 
 __all__ = ["Process"]
 

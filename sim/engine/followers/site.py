@@ -4,12 +4,12 @@ from collections.abc import Sequence
 from typing import Protocol
 
 from crdtcache.core.entry import Key
-from crdtcache.testing.engine.network import Network
-from crdtcache.testing.engine.timeline import Engine
 from crdtcache.tuning import Tuning
 from sim.checks.oracle import Oracle, Write
 from sim.engine.adapter import Observer, SimNode
+from sim.engine.network import Network
 from sim.engine.plan import Plan
+from sim.engine.timeline import Engine
 
 __all__ = ["FollowedWorld"]
 

@@ -4,10 +4,9 @@ from collections.abc import Sequence
 from itertools import groupby, pairwise
 from typing import NamedTuple
 
-from crdtcache.testing.pictures.chart import TOP, VALUE_COLOURS, Axis, heals, seconds, shade, width_of
+from crdtcache.testing.pictures.chart import TOP, VALUE_COLOURS, width_of
 from crdtcache.testing.pictures.svg import LEFT, Drawing
-
-__all__ = ["DOWN", "NOTHING", "TOMBSTONE", "Held", "NodeLane", "history"]
+from sim.reports.axis import Axis, heals, seconds, shade
 
 _BAR_ROW = 34
 _FAULT_ROW = 22
