@@ -51,12 +51,9 @@ class Outsider:
         seeks_peers = bool(self._roles.settings.peers) or self._roles.may_follow
         return seeks_peers or self._state.remote.exists or bool(self._state.cluster.peers(fresh=False))
 
-    def _refusal(self) -> str:
-        return self._run.refusal and self._roles.refusal()
-
     def is_outside(self) -> bool:
         """Whether the node is closed or refused, so that it hears of no change of its cluster."""
-        return self.has_left() or bool(self._refusal())
+        return self.has_left() or bool(self._run.refusal and self._roles.refusal())
 
     def check(self) -> None:
         """Raise `StateError` if a change of this node can reach nobody."""
@@ -65,9 +62,10 @@ class Outsider:
                 f"this change would reach nobody: the production cluster {self._production!r} runs on this machine, "
                 "and this process lacks its CRDTCACHE_URL. For a cache of its own, use crdtcache:///NAME or listen=None"
             )
-        if self.has_left():
+        driver = self._run.driver
+        if self._run.phase is Phase.CLOSED and self.has_left():
             raise StateError("this change would reach nobody: the node is closed; call start() to join again")
-        if refusal := self._refusal():
+        if driver is not None and driver.refusal and (refusal := self._roles.refusal()):
             raise StateError(f"this change would reach nobody: {refusal}")
 
     def begin(self) -> None:

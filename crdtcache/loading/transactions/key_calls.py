@@ -17,6 +17,7 @@ from collections.abc import Callable, Hashable, Iterable
 from functools import partial
 from typing import Any, cast
 
+from crdtcache.cache import running
 from crdtcache.core.entry import (
     EXPIRES,
     ORIGIN,
@@ -137,6 +138,13 @@ def _known_calls(cache: LoaderApi) -> list[_KeyCalls]:
 
 def _following(cache: LoaderApi) -> tuple[Transaction, ...]:
     return () if cache.interrupts() else current()
+
+
+def delete(cache: LoaderApi, key: Any, tag_key: str | None = None) -> bool:
+    """`Writer.delete` for a user's call. It is repeated when the caller's transactions end."""
+    running.note_writes(cache.reader, (key,))
+    repeat_deletes(cache, (key,) if tag_key is None else (key, tag_key))
+    return cache.writer.delete(key, tag_key)
 
 
 def repeat_deletes(cache: LoaderApi, keys: Iterable[Any]) -> None:
