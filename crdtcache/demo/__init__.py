@@ -4,10 +4,10 @@
 |---|---|
 | `scenario` | the regions with their delays, and the timetable |
 | `workload`, `traffic` | the work that the services cache; their requests and writes |
-| `processes`, `relay` | child processes and their pipes; the network between them, with its faults |
+| `processes` | child processes and their pipes |
 | `service` | one process with a `Node` in it |
-| `verdict`, `measurements`, `board` | the evidence and its checks; the measurements; the screen |
-| `conductor`, `run` | the scenario, played on the processes; the command |
+| `verdict`, `measurements`, `board` | the evidence and its checks; the measurements; the output |
+| `conductor`, `run` | the scenario, played on the processes and on the relay between them; the command |
 
 Decision: separate processes over real sockets, observed only through the public API. Several nodes in one process
 would start faster and prove less: they would share an interpreter and a clock, and SIGKILL could not take one away.

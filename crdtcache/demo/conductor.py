@@ -1,6 +1,6 @@
 """The conductor starts the processes, plays the script, and collects the evidence for the verdict.
 
-start:  the relay and the services start; every service connects to every other one
+start:  the services start, and connect to each other through the relay, which runs in this process
 work:   requests, reviews and probes everywhere
 cut:    one region is cut off; both sides go on, write the same keys and delete keys
 heal:   the region is reconnected; the conductor times how long each process takes to show the right data
@@ -18,22 +18,23 @@ of the processes alone. So a write that the whole cluster forgot still counts as
 import random
 import sys
 import time
+from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Iterable
 from pathlib import Path
 from typing import Any
 
 import trio
 
-from crdtcache.demo.board import Board, BoardData
-from crdtcache.demo.measurements import Latencies, ServiceFigures
+from crdtcache.demo.board import Board
+from crdtcache.demo.measurements import Downtime, Latencies
 from crdtcache.demo.processes import ChildGone, ChildProcess, Crew
-from crdtcache.demo.scenario import Geography, slots, step_timeout
-from crdtcache.demo.traffic import BACKLOG_S, LINK_BITS, MAXSIZE, PAGES, SESSIONS, plan_writes, review_pools
+from crdtcache.demo.scenario import SHARES, Geography, step_timeout
+from crdtcache.demo.traffic import BACKLOG_S, LINK_BITS, MAXSIZE, PAGES, POOLS, SESSIONS, plan_writes
 from crdtcache.demo.verdict import Arrivals, Facts, Ledger, stamp_ms
+from crdtcache.testing.proxy import Relay
 
-_RELAY = "relay"
-_FRAME = 0.25  # seconds between redraws
-_LOOK = 0.05  # seconds between looks at the digests
+_LOOK = 0.05  # seconds between two looks at what a phase waits for
+_SUMMARY_EVERY = 5.0  # seconds
 _SLOW_CRAWL = 150  # new pages per second that all crawlers together write during the deploy
 
 
@@ -43,20 +44,24 @@ class Conductor:
     The demo is planned to take `seconds`, and is shown on `board`. The processes log into the folder `logs`.
     """
 
-    def __init__(self, world: Geography, seconds: float, board: Board, logs: Path, modules: list[str]) -> None:
-        self._side = {each.name: each.region == world.cut_region for each in world.services}
-        self.facts = Facts(Ledger(self._side.__getitem__), nodes=list(self._side), victim=world.victim)
+    def __init__(self, world: Geography, seconds: float, board: Board, logs: Path) -> None:
+        self._names = list(world.services)
+        self._far = world.services_in(world.cut_region)
+        self.facts = Facts(Ledger(self._far.__contains__), nodes=self._names, victim=world.victim)
         self.latencies = Latencies(world)
-        self.view = BoardData(limit=seconds)
-        self.began = time.monotonic()
         self._world = world
         self._seconds = seconds
         self._board = board
         self._logs = logs
         self._rng = random.Random(f"{world.seed}/conductor")
-        self._pools = review_pools(modules, world.seed)
-        self._figures = {each.name: ServiceFigures(each.name, each.region) for each in world.services}
-        self.view.services = list(self._figures.values())
+        self._reports: dict[ChildProcess, dict[str, Any]] = {}  # the latest of each process, also of those that ended
+        self._listening: dict[str, tuple[str, int]] = {}  # the hidden address of each service that runs
+        self._relay = Relay(
+            world.services,
+            field="region",
+            target=self._listening.get,
+            delay=lambda source, target: world.one_way_ms(source, target) / 1000,
+        )
         self._crew: Crew
         self._ports: dict[str, int] = {}
         self._origin_side: dict[str, bool] = {}
@@ -67,128 +72,92 @@ class Conductor:
         """Play the whole script. Raises `ChildGone` if a process ends or hangs."""
         async with trio.open_nursery() as nursery:
             self._crew = Crew(nursery, self._logs, self._heard, self._died)
+            self._ports = await self._relay.listen(nursery)
+            nursery.start_soon(self._summarize)
             try:
-                nursery.start_soon(self._draw)
                 await self._start()
-                slot = slots(self._seconds - (time.monotonic() - self.began))
-                await self._work(slot.work)
-                await self._cut(slot.cut)
-                await self._heal(slot.heal)
-                await self._kill(slot.kill)
-                await self._back(slot.back)
-                await self._quiet(slot.quiet)
-                await self._slow(slot.slow)
-                await self._fill(slot.fill)
-                await self._deploy(slot.deploy)
+                left = max(self._seconds - self._board.seconds - 1, 8)  # one second is kept for shutting down
+                for phase, share in SHARES.items():
+                    await self._fit_timeout()
+                    end = trio.current_time() + share * left
+                    await getattr(self, f"_{phase}")(share * left)
+                    await trio.sleep_until(end)
             finally:
                 await self._crew.close()
             nursery.cancel_scope.cancel()
 
-    # -- the phases of the demo
+    # -- the phases of the demo; each gets its share of the time, and `run` waits for what is left of that
 
     async def _start(self) -> None:
-        names = self.facts.nodes
-        await self._phase("start")
-        await self._each([_RELAY, *names], self._launch)
-        delays = [[a, b, self._world.one_way_ms(a, b)] for a in self._world.regions for b in self._world.regions]
-        regions = {each.name: each.region for each in self._world.services}
-        self._ports = (await self._relay("open", services=regions, delays=delays))["ports"]
-        await self._each(names, self._configure)
-        await self._all("meet", peers=len(names) - 1)
-        self._news(f"{len(names)} processes are connected; every byte between them goes through the relay")
+        await self._fit_timeout()
+        await self._each(self._names, self._launch)
+        await self._all("meet", peers=len(self._names) - 1)
+        self._board.tell(f"{len(self._names)} processes are connected; every byte between them goes through the relay")
 
     async def _work(self, seconds: float) -> None:
-        await self._phase("work")
         await self._all("work")
-        await self._perform(self.facts.nodes, [("set", key) for key in self._pools.script], 0.8 * seconds)
-        await trio.sleep(0.2 * seconds)
+        await self._perform(self._names, [("set", key) for key in POOLS.script], 0.8 * seconds)
 
     async def _cut(self, seconds: float) -> None:
-        region = self._world.cut_region
-        await self._phase("cut")
+        ledger = self.facts.ledger
         await self._all("report")
-        self.latencies.begin(region, time.monotonic())
-        answer = await self._relay("cut", region=region)
-        self.facts.ledger.cut_ms = time.time_ns() // 1_000_000
-        reset, dropped = answer["reset"], answer["dropped_bytes"]
-        self._news(f"{region} is cut off: {reset} connections reset, {dropped} bytes in flight dropped")
-        for side, names in self._sides():
-            for name in names:
-                self._figures[name].state = "cut off" if side else "running"
+        self.latencies.downtimes.append(Downtime(self._far, time.monotonic()))
+        reset = self._relay.cut(self._is_across)
+        ledger.cut_ms = time.time_ns() // 1_000_000
+        self._board.tell(f"{self._world.cut_region} is cut off: {reset} connections reset")
+        near = [name for name in self._names if name not in self._far]
         async with trio.open_nursery() as nursery:
-            for side, names in self._sides():
-                steps = plan_writes(self._pools, cut_off=side, rng=self._rng)
+            for names in (self._far, near):
+                steps = plan_writes(POOLS, cut_off=names is self._far, rng=self._rng)
                 nursery.start_soon(self._perform, names, steps, 0.8 * seconds)
             await trio.sleep(seconds)
         await self._all("report")
-        conflicts = len(self.facts.ledger.conflicts())
-        self._news(
-            f"both sides went on: {conflicts} keys written on both, {len(self.facts.ledger.cut_deletes)} deleted"
-        )
+        written = f"{len(ledger.conflicts())} keys written on both, {len(ledger.cut_deletes)} deleted"
+        self._board.tell(f"both sides went on: {written}")
 
-    async def _heal(self, seconds: float) -> None:
-        await self._phase("heal")
+    async def _heal(self, _seconds: float) -> None:
         self.facts.ledger.cut_ms = None
-        target = self.facts.ledger.target(self.facts.nodes)
+        target = self.facts.ledger.target(self._names)
         self.facts.owed_at_heal = len(target)
-        healed = (await self._relay("heal"))["at"]
-        self._news(f"{self._world.cut_region} is reconnected")
+        self._relay.heal()
+        healed = time.monotonic()
+        self._board.tell(f"{self._world.cut_region} is reconnected")
 
         async def watch(name: str) -> None:
-            at = await self._reach(name, target)
-            self.facts.converged_s[name] = None if at is None else at - healed
+            self.facts.converged_s[name] = time.monotonic() - healed if await self._reach(name, target) else None
 
-        await self._each(self.facts.nodes, watch)
-        self.latencies.end(self._world.cut_region, time.monotonic())
-        for figures in self._figures.values():
-            figures.state = "running"
-        taken = [taken for taken in self.facts.converged_s.values() if taken is not None]
-        if len(taken) == len(self.facts.nodes):
-            self._news(f"all {len(target)} keys are right in every process, {max(taken):.2f} s after the heal")
-        else:
-            wrong = len(self.facts.nodes) - len(taken)
-            self._news(f"{wrong} processes still show wrong data, {time.monotonic() - healed:.0f} s after the heal")
-        await self._until(healed + seconds)
+        await self._each(self._names, watch)
+        self.latencies.downtimes[-1].ended = time.monotonic()
+        right = sum(taken is not None for taken in self.facts.converged_s.values())
+        self._board.tell(f"all {len(target)} keys are right in {right} of {len(self._names)} processes")
 
-    async def _kill(self, seconds: float) -> None:
-        await self._phase("kill")
+    async def _kill(self, _seconds: float) -> None:
         victim = self.facts.victim
-        self.latencies.begin(victim, time.monotonic())
+        self.latencies.downtimes.append(Downtime([victim], time.monotonic()))
         await self._crew.kill(victim)
-        self._figures[victim].ended("killed")
-        await self._relay("gone", node=victim)
-        self._news(f"{victim} got SIGKILL")
-        await trio.sleep(seconds)
+        del self._listening[victim]
+        self._board.tell(f"{victim} got SIGKILL")
 
-    async def _back(self, seconds: float) -> None:
-        await self._phase("back")
-        victim, began = self.facts.victim, time.monotonic()
-        target = self.facts.ledger.target(name for name in self.facts.nodes if name != victim)
+    async def _back(self, _seconds: float) -> None:
+        victim = self.facts.victim
+        began = time.monotonic()
+        target = self.facts.ledger.target(name for name in self._names if name != victim)
         self.facts.ledger.forget_own(victim)
         self.facts.rejoined_keys = sum(kind == "set" for _, kind in target.values())
-        self._news(f"{victim} is launched again, empty")
+        self._board.tell(f"{victim} is launched again, empty")
         await self._launch(victim)
-        await self._configure(victim)
-        at = await self._reach(victim, target)
-        if at is not None:
-            self.facts.rejoined_s = at - began
-            self._news(f"{victim} has all {self.facts.rejoined_keys} keys again, {at - began:.2f} s after its launch")
-        else:
-            self._news(f"{victim} still misses keys, {time.monotonic() - began:.0f} s after its launch")
-        self.latencies.end(victim, time.monotonic())
+        if await self._reach(victim, target):
+            self.facts.rejoined_s = time.monotonic() - began
+            self._board.tell(f"{victim} has all {self.facts.rejoined_keys} keys again")
+        self.latencies.downtimes[-1].ended = time.monotonic()
         await self._ask(victim, "work")
-        await self._until(began + seconds)
 
     async def _quiet(self, seconds: float) -> None:
-        await self._phase("quiet")
         stopped = max(answer["at"] for answer in await self._all("pause"))
         equal, _ = await self._agree("report")
-        settled = time.monotonic() - stopped
         if equal:
-            self.facts.settled_s = settled
-            self._news(f"writing has stopped: all digests are equal after {settled:.2f} s")
-        else:
-            self._news(f"writing has stopped, and the digests still differ after {settled:.0f} s")
+            self.facts.settled_s = time.monotonic() - stopped
+        self._board.tell(f"writing has stopped, and the digests {'are equal' if equal else 'still differ'}")
         await self._until(stopped + seconds)
         # Ask for the final states repeatedly, until all digests are equal. Entries still expire, at slightly different
         # moments in each process, so a single snapshot could differ without any fault.
@@ -196,73 +165,67 @@ class Conductor:
         self.facts.finals = {name: final["states"] for name, final in finals.items()}
         self.facts.digests = {name: final["digest"] for name, final in finals.items()}
 
-    async def _slow(self, seconds: float) -> None:
-        await self._phase("slow")
-        region, writer, began = self._world.cut_region, self.facts.nodes[0], time.monotonic()
-        await self._ask(writer, "overload", step="log_in")
-        await self._relay("throttle", region=region, bits=LINK_BITS)
-        written = (await self._ask(writer, "overload", step="burst"))["at"]
-        self._news(
+    async def _slow(self, _seconds: float) -> None:
+        region = self._world.cut_region
+        writer = self._names[0]
+        await self._ask(writer, "overload.log_in")
+        self._relay.throttle(self._is_across, LINK_BITS)
+        written = (await self._ask(writer, "overload.burst"))["at"]
+        self._board.tell(
             f"{region} is throttled to {LINK_BITS / 1e6:g} Mbit/s: log-outs wait behind {BACKLOG_S:.1f} s of images"
         )
 
         async def watch(name: str) -> None:
-            answer = await self._ask(name, "arrivals", seconds=self._step_timeout)
+            answer = await self._ask(name, "overload.arrivals", seconds=self._step_timeout)
             logouts, images = (answer[at] and answer[at] - written for at in ("logouts_at", "images_at"))
             self.facts.arrivals[name] = Arrivals(logouts, images, answer["overtaken"])
 
-        await self._each([name for name in self.facts.nodes if self._side[name]], watch)
-        await self._relay("heal")
-        await self._ask(writer, "overload", step="clean_up")
-        self._news(f"{region} has its full speed again")
-        await self._until(began + seconds)
+        await self._each(self._far, watch)
+        self._relay.heal()
+        await self._ask(writer, "overload.clean_up")
+        self._board.tell(f"{region} has its full speed again")
 
     async def _fill(self, seconds: float) -> None:
         """The phase "fill": write new pages until every process has had to forget keys, then keep writing slowly."""
-        await self._phase("fill")
-        names, began = self.facts.nodes, time.monotonic()
-        await self._each(names, lambda name: self._ask(name, "log in", writes=name == names[0]))
+        names, began = self._names, time.monotonic()
+        await self._each(names, lambda name: self._ask(name, "crawler.log_in", writes=name == names[0]))
         await self._all("crawl", rate=PAGES / seconds / len(names))
-        self._news(f"a crawler fills the cache past its {MAXSIZE} values; all keep reading {len(SESSIONS)} sessions")
-        while not all(each.counts["forgotten"] for each in self._figures.values()):
+        self._board.tell(
+            f"a crawler fills the cache past its {MAXSIZE} values; all keep reading {len(SESSIONS)} sessions"
+        )
+        while not all(each["forgotten"] for each in self.counts().values()):
             if time.monotonic() > began + seconds + self._step_timeout:
                 break
-            await trio.sleep(_FRAME)
+            await trio.sleep(_LOOK)
         await self._all("pause")
         await self._all("crawl", rate=_SLOW_CRAWL / len(names))
-        self.facts.filled = self._counts()
+        self.facts.filled = self.counts()
         evicted, forgotten = (sum(each[n] for each in self.facts.filled.values()) for n in ("evicted", "forgotten"))
-        self._news(f"the processes have evicted {evicted} values, and forgotten {forgotten} keys")
+        self._board.tell(f"the processes have evicted {evicted} values, and forgotten {forgotten} keys")
 
     async def _deploy(self, seconds: float) -> None:
-        await self._phase("deploy")
         began, regions = time.monotonic(), self._world.regions
 
         async def replace(name: str) -> None:
             await self._crew.stop(name)
-            self._figures[name].ended("starting")
-            await self._relay("gone", node=name)
+            del self._listening[name]
             await self._launch(name)
-            await self._configure(name)
-            await self._ask(name, "meet", peers=len(self.facts.nodes) - 1)
-            await self._ask(name, "crawl", rate=_SLOW_CRAWL / len(self.facts.nodes))
+            await self._ask(name, "meet", peers=len(self._names) - 1)
+            await self._ask(name, "crawl", rate=_SLOW_CRAWL / len(self._names))
 
         for number, region in enumerate(regions, 1):
-            await self._each([each.name for each in self._world.services if each.region == region], replace)
-            self._news(f"{region} is deployed anew: its processes began empty, and are ready")
+            await self._each(self._world.services_in(region), replace)
+            self._board.tell(f"{region} is deployed anew: its processes began empty, and are ready")
             await self._until(began + seconds * number / len(regions))
         await self._all("pause")
         await self._agree("report")
-        self.facts.deployed = self._counts()
-
-    def _counts(self) -> dict[str, dict[str, int]]:
-        return {name: figures.counts for name, figures in self._figures.items()}
+        self.facts.deployed = self.counts()
 
     async def _agree(self, ask: str) -> tuple[bool, dict[str, dict[str, Any]]]:
         """Ask all services until their digests are equal. Returns whether they are, and the last answers."""
         end = time.monotonic() + self._step_timeout
         while True:
-            answers = dict(zip(self.facts.nodes, await self._all(ask), strict=True))
+            answers = dict(zip(self._names, await self._all(ask), strict=True))
             equal = len({each["digest"] for each in answers.values()}) == 1
             if equal or time.monotonic() > end:
                 return equal, answers
@@ -271,26 +234,22 @@ class Conductor:
     # -- helpers of the phases
 
     async def _launch(self, name: str) -> None:
-        module = "crdtcache.demo.relay" if name == _RELAY else "crdtcache.demo.service"
-        child = await self._crew.launch(name, module)
-        if name in self._figures:
-            self._figures[name].pid = child.process.pid
-            self._figures[name].state = "starting"
-
-    async def _configure(self, name: str) -> None:
-        """Give the service `name` its settings, and the relay the port at which it then listens."""
+        """Start the service `name`, and let the relay lead to it."""
+        await self._crew.launch(name, "crdtcache.demo.service")
         settings = {
             "name": name,
-            "region": self._figures[name].region,
+            "region": self._world.services[name],
             "cluster": f"demo-{self._world.seed}",
             "peers": [f"127.0.0.1:{port}" for port in self._ports.values()],
             "advertise": f"127.0.0.1:{self._ports[name]}",
-            "seed": self._world.seed,
         }
-        answer = await self._ask(name, "start", settings=settings)
-        self._origin_side[answer["origin"]] = self._side[name]
-        await self._relay("target", node=name, port=answer["port"])
-        self._figures[name].state = "running"
+        answer = await self._ask(name, "start", settings=settings, seed=self._world.seed)
+        self._origin_side[answer["origin"]] = name in self._far
+        self._listening[name] = ("127.0.0.1", answer["port"])
+
+    def _is_across(self, source: str, target: str) -> bool:
+        """Whether the way between two regions enters or leaves the one that the script cuts off."""
+        return (source == self._world.cut_region) != (target == self._world.cut_region)
 
     async def _perform(self, names: list[str], steps: list[tuple[str, str]], seconds: float) -> None:
         """Let `names` take turns in doing `steps` within `seconds`."""
@@ -301,36 +260,22 @@ class Conductor:
 
         await self._each(names, one)
 
-    async def _reach(self, name: str, target: dict[str, tuple[str, str]]) -> float | None:
-        """Wait until the service `name` has all writes in `target`. Returns the monotonic time; None on a timeout."""
-        child = self._crew.children[name]
-        at: float | None = None
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._waive, child, target)
-            try:
-                at = float((await self._ask(name, "reach", target=target))["at"])
-            except ChildGone:
-                if child.ended.is_set():
-                    raise
-            nursery.cancel_scope.cancel()
-        return at
-
-    async def _waive(self, child: ChildProcess, target: dict[str, tuple[str, str]]) -> None:
-        """Keep telling `child` to stop waiting for those keys of `target` that later traffic has changed again."""
-        while True:
-            await trio.sleep(_FRAME)
-            await child.send("waive", keys=self.facts.ledger.superseded(target))
-
-    def _sides(self) -> list[tuple[bool, list[str]]]:
-        """The two sides of the partition, each as (whether it is the region that is cut off, its services)."""
-        return [(side, [name for name in self.facts.nodes if self._side[name] is side]) for side in (True, False)]
+    async def _reach(self, name: str, target: dict[str, tuple[str, str]]) -> bool:
+        """Wait until the service `name` has all writes in `target`. False on a timeout."""
+        end = time.monotonic() + self._step_timeout
+        while time.monotonic() < end:
+            missing = (await self._ask(name, "missing", target=target))["keys"]
+            # If later traffic has changed a key again, the awaited write may never show.
+            superseded = self.facts.ledger.superseded(target)
+            target = {key: target[key] for key in missing if key not in superseded}
+            if not target:
+                return True
+            await trio.sleep(_LOOK)
+        return False
 
     async def _ask(self, name: str, do: str, **fields: Any) -> dict[str, Any]:
         within = self._step_timeout + fields.get("seconds", 0.0)
         return await self._crew.children[name].ask(do, within=within, **fields)
-
-    async def _relay(self, do: str, **fields: Any) -> dict[str, Any]:
-        return await self._ask(_RELAY, do, **fields)
 
     async def _all(self, do: str, **fields: Any) -> list[dict[str, Any]]:
         """Ask every service at once; the answers in the order of the services."""
@@ -339,10 +284,10 @@ class Conductor:
         async def one(name: str) -> None:
             answers[name] = await self._ask(name, do, **fields)
             if "wrote" in answers[name]:
-                self._take_report(name, answers[name])
+                self._heard(self._crew.children[name], answers[name])
 
-        await self._each(self.facts.nodes, one)
-        return [answers[name] for name in self.facts.nodes]
+        await self._each(self._names, one)
+        return [answers[name] for name in self._names]
 
     async def _each(self, names: Iterable[str], step: Callable[[str], Awaitable[object]]) -> None:
         async with trio.open_nursery() as nursery:
@@ -355,14 +300,10 @@ class Conductor:
     # -- reports and news
 
     def _heard(self, child: ChildProcess, fields: dict[str, Any]) -> None:
-        if fields.get("say") == "report":
-            if not self.facts.deployed:
-                self._take_report(child.name, fields)
-        elif fields.get("say") == "status":
-            self.view.relay = fields["counts"]
-
-    def _take_report(self, name: str, fields: dict[str, Any]) -> None:
-        self._figures[name].report(time.monotonic(), fields)
+        if "counts" not in fields:  # an answer that came too late
+            return
+        name = child.name
+        self._reports[child] = fields
         # Ignore writes after the final states were taken, or the verdict would count them as lost.
         if self.facts.finals:
             return
@@ -370,7 +311,7 @@ class Conductor:
         ledger.wrote(name, fields["wrote"])
         ledger.saw(fields["saw"])
         self.facts.resurrections += [f"{name}: {text}" for text in fields["resurrections"]]
-        self.facts.overwritten = sum(each.counts.get("overwritten", 0) for each in self._figures.values())
+        self.facts.overwritten = sum(each["overwritten"] for each in self.counts().values())
         for source, sent, ms in fields["samples"]:
             self.latencies.add(source, name, sent, ms)
         if ledger.cut_ms is not None:
@@ -379,29 +320,29 @@ class Conductor:
     def _leaked(self, name: str, version: str, cut_ms: int) -> bool:
         """Whether `name` saw a write that the other side made after the cut."""
         side = self._origin_side.get(version.rpartition("-")[2])
-        return side is not None and side is not self._side[name] and stamp_ms(version) > cut_ms
+        return side is not None and side != (name in self._far) and stamp_ms(version) > cut_ms
 
     def _died(self, child: ChildProcess) -> None:
-        self.facts.deaths.append(child.name)
         raise ChildGone(f"{child.name} ended with status {child.process.returncode}\n{child.last_words()}")
 
-    async def _phase(self, name: str) -> None:
-        """Begin the phase `name`. It times the start of a Python process, so a busy machine gets longer timeouts."""
-        self.view.phase = name
+    def counts(self) -> dict[str, Counter[str]]:
+        """The requests, hits and other counts of each service, summed over its processes."""
+        sums: defaultdict[str, Counter[str]] = defaultdict(Counter)
+        for child, report in self._reports.items():
+            sums[child.name].update(report["counts"])
+        return sums
+
+    async def _summarize(self) -> None:
+        """Tell the traffic now and then, until the requests have ended."""
+        while True:
+            await trio.sleep(_SUMMARY_EVERY)
+            total = sum(self.counts().values(), Counter[str]())
+            if total["requests"] and self.facts.settled_s is None:
+                digests = [report["digest"] for child, report in self._reports.items() if not child.ended.is_set()]
+                self._board.tell_traffic(total, digests)
+
+    async def _fit_timeout(self) -> None:
+        """Time the start of a Python process, so that a busy machine gets longer timeouts."""
         began = time.monotonic()
         await trio.run_process([sys.executable, "-I", "-c", "pass"])
         self._step_timeout = step_timeout(time.monotonic() - began)
-
-    def _news(self, text: str) -> None:
-        self.view.news.append(f"{time.monotonic() - self.began:6.1f} s  {text}")
-
-    def refresh(self) -> None:
-        """Update the elapsed time and the table of replication delays that the board shows."""
-        self.view.seconds = time.monotonic() - self.began
-        self.view.deliveries = self.latencies.table()
-
-    async def _draw(self) -> None:
-        while True:
-            self.refresh()
-            self._board.show(self.view)
-            await trio.sleep(_FRAME)

@@ -17,14 +17,11 @@ import sys
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import IO, Any
+from typing import Any
 
 import trio
 
 from crdtcache.process.platforms import apart_from_terminal
-
-MAX_LINE = 16_000_000
-"""The most bytes of one line. A longer one is a bug of the sender."""
 
 _CHUNK = 65_536
 
@@ -42,24 +39,12 @@ def pack_line(fields: dict[str, Any]) -> bytes:
     return json.dumps(fields, separators=(",", ":")).encode() + b"\n"
 
 
-def unpack_line(line: bytes) -> dict[str, Any]:
-    """The object in `line`. Raises ValueError if it is anything else, which is a bug of the sender."""
-    fields = json.loads(line)
-    if not isinstance(fields, dict):
-        raise ValueError(f"not an object: {line[:80]!r}")  # noqa: TRY004  (one error for every bad line)
-    return fields
-
-
-def split_lines(buffer: bytearray, chunk: bytes) -> list[bytes]:
-    """Append `chunk` to `buffer` and take the whole lines out of it."""
+def whole_lines(buffer: bytearray, chunk: bytes) -> list[dict[str, Any]]:
+    """Append `chunk` to `buffer`, and take the objects of all whole lines out of it."""
     buffer += chunk
-    if b"\n" not in chunk:
-        if len(buffer) > MAX_LINE:
-            raise ValueError(f"a line of more than {MAX_LINE} bytes")
-        return []
-    *whole, rest = bytes(buffer).split(b"\n")
+    *whole, rest = buffer.split(b"\n")
     buffer[:] = rest
-    return [line for line in whole if line]
+    return [json.loads(line) for line in whole]
 
 
 def say(fields: dict[str, Any]) -> None:
@@ -80,8 +65,8 @@ async def commands() -> AsyncIterator[dict[str, Any]]:
     """The conductor's commands, until it closes the pipe or is gone."""
     buffer = bytearray()
     while chunk := await trio.to_thread.run_sync(os.read, 0, _CHUNK, abandon_on_cancel=True):
-        for line in split_lines(buffer, chunk):
-            yield unpack_line(line)
+        for command in whole_lines(buffer, chunk):
+            yield command
 
 
 class ChildGone(Exception):
@@ -105,11 +90,9 @@ class ChildProcess:
         self._answers: dict[int, dict[str, Any]] = {}
         self._asked: dict[int, trio.Event] = {}
 
-    async def send(self, do: str, **fields: Any) -> int:
-        """Send a command and do not wait for the answer; returns its id."""
-        number = next(self._ids)
-        await self._send({"do": do, "id": number, **fields})
-        return number
+    async def send(self, do: str, **fields: Any) -> None:
+        """Send a command and do not wait for the answer."""
+        await self._send({"do": do, "id": next(self._ids), **fields})
 
     async def ask(self, do: str, *, within: float = 10.0, **fields: Any) -> dict[str, Any]:
         """Send a command and wait `within` seconds for its answer. Raises `ChildGone` without one."""
@@ -128,8 +111,7 @@ class ChildProcess:
 
     async def _send(self, fields: dict[str, Any]) -> None:
         """Send one line completely, even if the caller is cancelled: half a line would garble the next one."""
-        if self.process.stdin is None:
-            raise AssertionError("launched without a pipe")
+        assert self.process.stdin is not None
         try:
             with trio.move_on_after(_SEND_LIMIT, shield=True) as scope:
                 async with self._sending:
@@ -154,12 +136,9 @@ class ChildProcess:
         for answered in self._asked.values():
             answered.set()
 
-    def last_words(self, lines: int = 12) -> str:
-        """The last `lines` of its log."""
-        with suppress(OSError):
-            text = self.log.read_text(errors="replace").splitlines()[-lines:]
-            return "\n".join(f"  {self.name}: {line}" for line in text)
-        return ""
+    def last_words(self) -> str:
+        """The last lines of its log."""
+        return "\n".join(f"  {self.name}: {line}" for line in self.log.read_text(errors="replace").splitlines()[-12:])
 
 
 class Crew:
@@ -181,8 +160,12 @@ class Crew:
     async def launch(self, name: str, module: str) -> ChildProcess:
         """Start `module`.main() in a process called `name` (the previous one of that name must have ended)."""
         log = self._logs / f"{name}.log"
+        # -P: the bootstrap, too, must not import a json.py from the current directory.
+        command = [sys.executable, "-P", "-c", _BOOTSTRAP, json.dumps(sys.path), module]
         with log.open("ab") as errors:
-            process = await _spawn([json.dumps(sys.path), module], errors)
+            process = await trio.lowlevel.open_process(
+                command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=errors, **apart_from_terminal()
+            )
         child = ChildProcess(name, process, log)
         self.children[name] = child
         self._nursery.start_soon(self._listen, child)
@@ -220,14 +203,13 @@ class Crew:
 
     async def _listen(self, child: ChildProcess) -> None:
         """Forward the lines of `child` until it ends."""
-        if child.process.stdout is None or child.process.stdin is None:
-            raise AssertionError("launched without pipes")
+        assert child.process.stdout is not None
+        assert child.process.stdin is not None
         buffer = bytearray()
         try:
             async with child.process.stdout, child.process.stdin:
                 async for chunk in child.process.stdout:
-                    for line in split_lines(buffer, bytes(chunk)):
-                        fields = unpack_line(line)
+                    for fields in whole_lines(buffer, bytes(chunk)):
                         if not child.hear(fields):
                             self._heard(child, fields)
                 await child.process.wait()
@@ -235,14 +217,3 @@ class Crew:
             child.hang_up()
         if not child.expected_to_end:
             self._died(child)
-
-
-async def _spawn(arguments: list[str], errors: IO[bytes]) -> trio.Process:
-    return await trio.lowlevel.open_process(
-        # -P: the bootstrap, too, must not import a json.py from the current directory.
-        [sys.executable, "-P", "-c", _BOOTSTRAP, *arguments],
-        stdin=subprocess.PIPE,
-        stdout=subprocess.PIPE,
-        stderr=errors,
-        **apart_from_terminal(),
-    )

@@ -4,13 +4,14 @@ Decision: with `--json`, stdout carries one JSON document and nothing else. The 
 visible while stdout is piped into another program.
 """
 
+import argparse
 import json
 import platform
 import shutil
 import signal
 import sys
 import tempfile
-from dataclasses import dataclass
+from collections import Counter
 from pathlib import Path
 from typing import Any
 
@@ -19,65 +20,50 @@ import trio
 from crdtcache import __version__
 from crdtcache.demo.board import Board
 from crdtcache.demo.conductor import Conductor
-from crdtcache.demo.measurements import totals
 from crdtcache.demo.processes import ChildGone
 from crdtcache.demo.scenario import MIN_SECONDS, Geography
 from crdtcache.demo.verdict import Finding, decide
 from crdtcache.demo.workload import standard_modules
 from crdtcache.errors import ConfigError
+from crdtcache.telemetry.condition_reports import leaves
 
 _SIGNALS = (signal.SIGINT, signal.SIGTERM)
 
 
-@dataclass(frozen=True, slots=True)
-class DemoOptions:
-    """The options of the command line."""
-
-    world: Geography
-    seconds: float
-    json: bool = False
-    keep_logs: bool = False
-
-    def __post_init__(self) -> None:
-        if not MIN_SECONDS <= self.seconds <= 3_600:
-            raise ConfigError(f"{self.seconds:g} seconds: between {MIN_SECONDS:g} and 3600")
-
-
-def run(options: DemoOptions) -> int:
+def run_demo(options: argparse.Namespace) -> int:
     """Run the demo. Returns the exit status: 0 if every check holds, 1 if not, 128 + the signal that ended it."""
-    modules = list(standard_modules())
+    world = Geography(tuple(options.regions.split(",")), options.nodes, options.seed)
+    if not MIN_SECONDS <= options.seconds <= 3_600:
+        raise ConfigError(f"{options.seconds:g} seconds: between {MIN_SECONDS:g} and 3600")
+    standard_modules()  # raises if the services would find no work
     logs = Path(tempfile.mkdtemp(prefix="crdtcache-demo-"))
-    board = Board.on(sys.stderr if options.json else sys.stdout)
-    conductor = Conductor(options.world, options.seconds, board, logs, modules)
+    board = Board(sys.stderr if options.json else sys.stdout)
+    conductor = Conductor(world, options.seconds, board, logs)
     keep = True
     try:
         signum = trio.run(_until_done_or_signalled, conductor)
         if signum is not None:
             keep = options.keep_logs
-            board.close()
             sys.stderr.write("interrupted; every process has ended\n")
             return 128 + signum
-        conductor.refresh()
         checks = decide(conductor.facts)
         ok = all(check.ok for check in checks)
-        board.end(conductor.view, checks)
+        board.end(conductor.latencies.table(), checks)
         if options.json:
-            sys.stdout.write(json.dumps(document(options, conductor, checks), indent=2) + "\n")
+            sys.stdout.write(json.dumps(document(world, conductor, board, checks), indent=2) + "\n")
             sys.stdout.flush()
         keep = options.keep_logs or not ok
         return 0 if ok else 1
     except ExceptionGroup as group:
         if group.split((ChildGone, BrokenPipeError))[1] is not None:
             raise  # any other error is a bug of the demo, so show its traceback
-        first = _first(group)
+        first = next(leaves(group))
         if isinstance(first, BrokenPipeError):
             keep = options.keep_logs
             raise first from None  # the output pipe was closed, as by `| head`
-        board.close()
         sys.stderr.write(f"\nthe demo stopped: {first}\n")
         return 1
     finally:
-        board.close()
         if keep:
             sys.stderr.write(f"logs of the processes: {logs}\n")
         else:
@@ -106,29 +92,18 @@ async def _until_done_or_signalled(conductor: Conductor) -> int | None:
     return caught
 
 
-def document(options: DemoOptions, conductor: Conductor, checks: list[Finding]) -> dict[str, Any]:
+def document(world: Geography, conductor: Conductor, board: Board, checks: list[Finding]) -> dict[str, Any]:
     """The run as one JSON document: the verdict, each check with its figures, and the measurements."""
-    view = conductor.view
-    total = totals(view.services)
+    counts = conductor.counts()
     return {
         "ok": all(check.ok for check in checks),
         "checks": {check.name: {"ok": check.ok, "text": check.text, **check.figures} for check in checks},
-        "traffic": {**total._asdict(), "hit_ratio": total.hit_ratio},
-        "write_to_visible_ms": [each._asdict() for each in view.deliveries],
-        "services": [
-            {"name": each.name, "region": each.region, "keys": each.keys, "digest": each.digest, **each.counts}
-            for each in view.services
-        ],
-        "relay": view.relay,
-        "news": view.news,
-        "seconds": round(view.seconds, 3),
-        "seed": options.world.seed,
+        "traffic": sum(counts.values(), Counter[str]()),
+        "write_to_visible_ms": [each._asdict() for each in conductor.latencies.table()],
+        "services": [{"name": name, "region": region, **counts[name]} for name, region in world.services.items()],
+        "news": board.news,
+        "seconds": round(board.seconds, 3),
+        "seed": world.seed,
         "crdtcache": __version__,
         "python": platform.python_version(),
     }
-
-
-def _first(group: BaseException) -> BaseException:
-    while isinstance(group, BaseExceptionGroup):
-        group = group.exceptions[0]
-    return group

@@ -11,11 +11,9 @@ finished long ago, and measures how slow the machine is at that moment: see `ste
 import random
 import re
 from dataclasses import dataclass
-from typing import NamedTuple
 
 from crdtcache.errors import ConfigError
 
-DEFAULT_REGIONS = ("eu", "us", "ap")
 MAX_SERVICES = 24
 """The most services in one demo. Each is a process, and two cores run only about eight of them well."""
 
@@ -32,16 +30,19 @@ _NAME = re.compile(r"[a-z][a-z0-9]{0,7}")
 MIN_SECONDS = 15.0
 """The shortest run that can be asked for, in seconds."""
 
-PHASES = ("start", "work", "cut", "heal", "kill", "back", "quiet", "slow", "fill", "deploy")
 
-_SHARES = (0.2, 0.18, 0.1, 0.04, 0.1, 0.04, 0.1, 0.11, 0.13)
-
-
-class Service(NamedTuple):
-    """One process of the demo: `name` is unique in the world, `region` is where it runs."""
-
-    name: str
-    region: str
+SHARES = {
+    "work": 0.2,
+    "cut": 0.18,
+    "heal": 0.1,
+    "kill": 0.04,
+    "back": 0.1,
+    "quiet": 0.04,
+    "slow": 0.1,
+    "fill": 0.11,
+    "deploy": 0.13,
+}
+"""The phases in their order, each with its share of the time."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,9 +54,9 @@ class Geography:
     protocol that waits for an answer.
     """
 
-    regions: tuple[str, ...] = DEFAULT_REGIONS
-    nodes: int = 2
-    seed: int = 0
+    regions: tuple[str, ...]
+    nodes: int
+    seed: int
 
     def __post_init__(self) -> None:
         for region in self.regions:
@@ -72,9 +73,13 @@ class Geography:
             raise ConfigError(f"{product} are {len(self.services)} processes: at most {MAX_SERVICES}")
 
     @property
-    def services(self) -> list[Service]:
-        """All services, region by region."""
-        return [Service(f"{region}-{n}", region) for region in self.regions for n in range(1, self.nodes + 1)]
+    def services(self) -> dict[str, str]:
+        """The region of each service, by its name."""
+        return {f"{region}-{n}": region for region in self.regions for n in range(1, self.nodes + 1)}
+
+    def services_in(self, region: str) -> list[str]:
+        """The names of the services of one region."""
+        return [name for name, own in self.services.items() if own == region]
 
     def one_way_ms(self, source: str, target: str) -> float:
         """How long the relay delays a byte from region `source` to region `target`, in ms."""
@@ -94,26 +99,6 @@ class Geography:
     def victim(self) -> str:
         """The service that the script kills: the last one of a region that is not cut off."""
         return f"{self.regions[-2]}-{self.nodes}"
-
-
-class PhaseSeconds(NamedTuple):
-    """Seconds per phase, in the order of `PHASES` after "start"."""
-
-    work: float
-    cut: float
-    heal: float
-    kill: float
-    back: float
-    quiet: float
-    slow: float
-    fill: float
-    deploy: float
-
-
-def slots(left: float) -> PhaseSeconds:
-    """Divide the remaining `left` seconds among the phases. One second is kept for shutting down."""
-    left = max(left - 1.0, 8.0)
-    return PhaseSeconds(*(share * left for share in _SHARES))
 
 
 def step_timeout(bare_start: float) -> float:

@@ -12,67 +12,72 @@ import logging
 import random
 import sys
 import time
-from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
+from operator import attrgetter
 from typing import Any
 
 import trio
 
 from crdtcache import Node
 from crdtcache.demo.processes import commands, run_child, say
-from crdtcache.demo.traffic import MAX_BYTES, MAXSIZE, OVERLOAD, PAGE, Crawl, Overload, Zipf, review_pools
+from crdtcache.demo.traffic import MAX_BYTES, MAXSIZE, OVERLOAD, PAGE, POOLS, Crawl, Overload, Zipf
 from crdtcache.demo.verdict import PROBE, Witness, honours
 from crdtcache.demo.workload import analyse, standard_modules
 
 _REPORT_EVERY = 0.5  # seconds
-_POLL_EVERY = 0.01  # seconds between checks of whether the awaited writes have arrived
+_TTL = 20.0  # of an analysis, in seconds
+_REQUESTS_PER_S = 40.0
+_REVIEWS_PER_S = 3.0
+_PROBES_PER_S = 5.0
 _PROBE_SLOTS = 16
 _ANALYSIS = "analysis:"
 
 
-@dataclass(frozen=True, slots=True)
-class ServiceSettings:
-    """The conductor's settings for one service; rates are per second."""
-
-    name: str
-    region: str
-    cluster: str
-    peers: list[str]
-    advertise: str
-    seed: int
-    ttl: float = 20.0
-    requests: float = 40.0
-    reviews: float = 3.0
-    probes: float = 5.0
-
-
 class _ServiceProcess:
-    """The node, its traffic, and the answers to the conductor."""
+    """The node and its traffic. An order names a public method, such as "work" or "overload.burst"."""
 
-    def __init__(self, settings: ServiceSettings, cache: Node[str, Any]) -> None:
+    def __init__(self, cache: Node[str, Any], seed: int) -> None:
         self.counts = {"requests": 0, "hits": 0, "shared": 0, "saved_us": 0, "worked_us": 0}
         self.witness = Witness(lambda key: key.startswith((_ANALYSIS, PAGE, OVERLOAD)))
-        self._settings = settings
         self._cache = cache
-        self._rng = random.Random(f"{settings.seed}/{settings.name}")
+        self._rng = random.Random(f"{seed}/{cache.name}")
         self._modules = standard_modules()
-        self._zipf = Zipf(list(self._modules), settings.seed)
-        self._pools = review_pools(list(self._modules), settings.seed)
+        self._zipf = Zipf(list(self._modules), seed)
         # Marks the results that this process computes. The time tells it from an earlier process of the same name.
-        self._me = f"{settings.name}@{time.time_ns():x}"
-        self.crawl = Crawl(cache, self._me)
+        self._me = f"{cache.name}@{time.time_ns():x}"
+        self.crawler = Crawl(cache, self._me)
         self.overload = Overload(cache)
         self._written = 0
         self._worked = 0
-        self._missing: dict[str, list[str]] = {}
-        self._analysis = cache.cached(ttl=settings.ttl, key=_ANALYSIS + "{module}")(self._work)
+        self._traffic = trio.CancelScope()
+        self._idle = trio.Event()  # set when that traffic has ended
+        self._analysis = cache.cached(ttl=_TTL, key=_ANALYSIS + "{module}")(self._work)
         cache.on("set", "deleted", "overwritten", call=self.witness)
+
+    async def obey(self, orders: AsyncIterator[dict[str, Any]]) -> None:
+        """Carry out each of the `orders` in a task of its own, until they end."""
+        async with trio.open_nursery() as self._nursery:
+            self._nursery.start_soon(self._report_for_ever)
+            async for order in orders:
+                self._nursery.start_soon(self._answer, order)
+            self._nursery.cancel_scope.cancel()
+
+    async def _answer(self, order: dict[str, Any]) -> None:
+        """Call the method that `order` names. The answer has its result, and the monotonic time `at` which it ended."""
+        number = order.pop("id")
+        result = await attrgetter(order.pop("do"))(self)(**order)
+        say({"id": number, "at": time.monotonic(), **(result or {})})
+
+    async def _report_for_ever(self) -> None:
+        while True:
+            await trio.sleep(_REPORT_EVERY)
+            say(await self.report())
 
     async def _work(self, module: str) -> dict[str, Any]:
         """The slow function with cached results."""
         self._worked += 1
-        result = await trio.to_thread.run_sync(analyse, module, self._modules[module])
+        result = await trio.to_thread.run_sync(analyse, self._modules[module])
         result["by"] = self._me
         self.counts["worked_us"] += result["took_us"]
         return result
@@ -87,12 +92,12 @@ class _ServiceProcess:
             self.counts["saved_us"] += max(0, result["took_us"] - (time.perf_counter_ns() - began) // 1000)
 
     async def _review(self) -> None:
-        key = self._rng.choice(self._pools.steady)
+        key = self._rng.choice(POOLS.steady)
         self._write("delete" if self._rng.random() < 0.15 else "set", key)
 
     async def _probe(self) -> None:
         self._written += 1
-        self._cache.set(f"{PROBE}{self._settings.name}:{self._written % _PROBE_SLOTS}", time.monotonic_ns())
+        self._cache.set(f"{PROBE}{self._cache.name}:{self._written % _PROBE_SLOTS}", time.monotonic_ns())
 
     def _write(self, what: str, key: str) -> None:
         if what == "delete":
@@ -101,12 +106,12 @@ class _ServiceProcess:
         self._written += 1
         self._cache.set(key, {"by": self._me, "number": self._written, "verdict": self._rng.choice(("ok", "rework"))})
 
-    async def traffic(self) -> None:
+    async def _serve(self) -> None:
         """Requests, reviews and probes until cancelled."""
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._pace, self._request, self._settings.requests)
-            nursery.start_soon(self._pace, self._review, self._settings.reviews)
-            nursery.start_soon(self._pace, self._probe, self._settings.probes)
+            nursery.start_soon(self._pace, self._request, _REQUESTS_PER_S)
+            nursery.start_soon(self._pace, self._review, _REVIEWS_PER_S)
+            nursery.start_soon(self._pace, self._probe, _PROBES_PER_S)
 
     async def _pace(self, step: Callable[[], Awaitable[None]], rate: float) -> None:
         """Run `step` at random times, `rate` times per second on average. Skips steps if it is far behind."""
@@ -116,115 +121,18 @@ class _ServiceProcess:
             await trio.sleep_until(due)
             await step()
 
-    async def perform(self, steps: list[list[str]], seconds: float) -> float:
-        """Make the writes and deletes in `steps`, spread over `seconds`. Returns the monotonic time at the end."""
-        for number, (what, key) in enumerate(steps, 1):
-            self._write(what, key)
-            await trio.sleep(seconds / len(steps) if number < len(steps) else 0)
-        return time.monotonic()
+    async def work(self) -> None:
+        """Begin the requests, reviews and probes."""
+        self._begin(self._serve)
 
-    async def until_met(self, count: int) -> float:
-        """Wait until `count` other members are connected and this node has all their entries."""
-        await self._cache.aready(None, min_peers=count)
-        return time.monotonic()
+    async def crawl(self, rate: float) -> None:
+        """Begin to write new pages, and to read the sessions."""
+        self.crawler.read()
+        self._begin(partial(self.crawler.run, rate))
 
-    async def until_reached(self, target: dict[str, list[str]]) -> float:
-        """Wait until this node has all changes in `target` (key -> version, kind). Returns the monotonic time then."""
-        self._missing = dict(target)
-        at = time.monotonic()
-        while True:
-            for key, (version, kind) in list(self._missing.items()):
-                if honours(kind, version, self._shown(key)):
-                    del self._missing[key]
-                    at = time.monotonic()
-            if not self._missing:
-                return at
-            await trio.sleep(_POLL_EVERY)
-
-    def waive(self, keys: list[str]) -> None:
-        """Stop waiting for `keys` in `until_reached`. They have changed again, so the awaited write may never show."""
-        for key in keys:
-            self._missing.pop(key, None)
-
-    def _shown(self, key: str) -> str | None:
-        version = self._cache.version(key)
-        return None if version is None else str(version)
-
-    def _met(self) -> int:
-        return sum(peer.connected for peer in self._cache.peers)
-
-    def report(self) -> dict[str, Any]:
-        """The report for the conductor: the current counts, keys, peers and digest, and the events since the last."""
-        stats = self._cache.stats()
-        dropped = {name: stats[name] for name in ("evicted", "forgotten")}
-        return {
-            "say": "report",
-            "counts": {**self.counts, **self.crawl.counts, **dropped, "overwritten": self.witness.overwritten},
-            "keys": len(self._cache),
-            "peers": self._met(),
-            "digest": f"{self._cache.digest():016x}",
-            **self.witness.take(),
-        }
-
-    def final(self) -> dict[str, Any]:
-        """Every visible key with its version."""
-        states = {key: str(version) for key in self._cache if (version := self._cache.version(key)) is not None}
-        return {"states": states}
-
-
-class _Orders:
-    """Carries out the conductor's orders: quick ones at once, the others in tasks that answer when done."""
-
-    def __init__(self, service: _ServiceProcess, nursery: trio.Nursery) -> None:
-        self._service = service
-        self._nursery = nursery
-        self._traffic = trio.CancelScope()
-        self._idle = trio.Event()
-        self._idle.set()
-
-    async def obey(self, order: dict[str, Any]) -> None:
-        """Carry out `order`. Every order except "waive" gets one answer, with its id."""
-        service, number = self._service, order["id"]
-        match order["do"]:
-            case "meet":
-                self._later(number, service.until_met, order["peers"])
-            case "work":
-                self._begin(number, service.traffic)
-            case "overload":
-                self._later(number, getattr(service.overload, order["step"]))
-            case "arrivals":
-                say({"id": number, **await service.overload.arrivals(order["seconds"])})
-            case "log in":
-                self._later(number, partial(service.crawl.log_in, writes=order["writes"]))
-            case "crawl":
-                service.crawl.read()
-                self._begin(number, partial(service.crawl.run, order["rate"]))
-            case "pause":
-                self._traffic.cancel()
-                await self._idle.wait()  # answer only after the traffic has made its last write
-                say({"id": number, "at": time.monotonic()})
-            case "perform":
-                self._later(number, service.perform, order["steps"], order["seconds"])
-            case "reach":
-                self._later(number, service.until_reached, order["target"])
-            case "waive":
-                service.waive(order["keys"])
-            case "report":
-                say({"id": number, **service.report()})
-            case "final":
-                say({"id": number, **service.report(), **service.final()})
-            case other:
-                raise ValueError(f"service: no order {other!r}")
-
-    def _later(self, number: int, step: Callable[..., Awaitable[float]], *arguments: object) -> None:
-        async def run() -> None:
-            say({"id": number, "at": await step(*arguments)})
-
-        self._nursery.start_soon(run)
-
-    def _begin(self, number: int, traffic: Callable[[], Awaitable[None]]) -> None:
-        """Run `traffic` until the order "pause"."""
-        self._traffic, self._idle = scope, idle = trio.CancelScope(), trio.Event()
+    def _begin(self, traffic: Callable[[], Awaitable[None]]) -> None:
+        scope = self._traffic = trio.CancelScope()
+        idle = self._idle = trio.Event()
 
         async def run() -> None:
             with scope:
@@ -232,40 +140,58 @@ class _Orders:
             idle.set()
 
         self._nursery.start_soon(run)
-        say({"id": number})
+
+    async def pause(self) -> None:
+        """End the traffic, and return after its last write."""
+        self._traffic.cancel()
+        await self._idle.wait()
+
+    async def perform(self, steps: list[list[str]], seconds: float) -> None:
+        """Make the writes and deletes in `steps`, spread over `seconds`."""
+        for number, (what, key) in enumerate(steps, 1):
+            self._write(what, key)
+            await trio.sleep(seconds / len(steps) if number < len(steps) else 0)
+
+    async def meet(self, peers: int) -> None:
+        """Wait until so many other members are connected and this node has all their entries."""
+        await self._cache.aready(None, min_peers=peers)
+
+    async def missing(self, target: dict[str, list[str]]) -> dict[str, Any]:
+        """The `keys` whose change in `target` (key -> version, kind) this node does not show."""
+        return {
+            "keys": [key for key, (version, kind) in target.items() if not honours(kind, version, self._shown(key))]
+        }
+
+    def _shown(self, key: str) -> str | None:
+        version = self._cache.version(key)
+        return None if version is None else str(version)
+
+    async def report(self) -> dict[str, Any]:
+        """The current counts and digest, and the events since the last report."""
+        stats = self._cache.stats()
+        dropped = {name: stats[name] for name in ("evicted", "forgotten")}
+        return {
+            "counts": {**self.counts, **self.crawler.counts, **dropped, "overwritten": self.witness.overwritten},
+            "digest": f"{self._cache.digest():016x}",
+            **self.witness.take(),
+        }
+
+    async def final(self) -> dict[str, Any]:
+        """A report, with the version of every visible key."""
+        return {**await self.report(), "states": {key: shown for key in self._cache if (shown := self._shown(key))}}
 
 
 async def _run() -> None:
-    arriving = commands()
-    start = await anext(arriving, None)
+    orders = commands()
+    start = await anext(orders, None)
     if start is None:
         return  # the conductor ended before it sent the settings
-    settings = ServiceSettings(**start["settings"])
-    cache: Node[str, Any] = Node(
-        settings.peers,
-        cluster=settings.cluster,
-        region=settings.region,
-        name=settings.name,
-        listen="127.0.0.1:0",
-        advertise=settings.advertise,
-        maxsize=MAXSIZE,
-        max_bytes=MAX_BYTES,
-    )
-    service = _ServiceProcess(settings, cache)
-    async with cache, trio.open_nursery() as nursery:
+    cache: Node[str, Any] = Node(listen="127.0.0.1:0", maxsize=MAXSIZE, max_bytes=MAX_BYTES, **start["settings"])
+    service = _ServiceProcess(cache, start["seed"])
+    async with cache:
         status = cache.status()
         say({"id": start["id"], "port": int(status["address"].rpartition(":")[2]), "origin": status["origin"]})
-        nursery.start_soon(_report_for_ever, service)
-        orders = _Orders(service, nursery)
-        async for order in arriving:
-            await orders.obey(order)
-        nursery.cancel_scope.cancel()
-
-
-async def _report_for_ever(service: _ServiceProcess) -> None:
-    while True:
-        await trio.sleep(_REPORT_EVERY)
-        say(service.report())
+        await service.obey(orders)
 
 
 def main() -> int:

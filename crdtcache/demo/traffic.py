@@ -8,8 +8,7 @@ So background traffic never rewrites a key whose deletion the verdict checks.
 import os
 import random
 import time
-from bisect import bisect_left
-from itertools import accumulate, pairwise
+from itertools import accumulate
 from typing import Any, NamedTuple, cast
 
 import trio
@@ -37,18 +36,16 @@ BACKLOG_S = len(IMAGES) * _IMAGE_BYTES * 8 / LINK_BITS
 
 
 class Zipf:
-    """Draws from `items` with P(rank r) proportional to 1 / r ** `exponent`; the order is drawn from `seed`."""
+    """Draws from `items` with P(rank r) proportional to 1 / r ** 1.1; the order is drawn from `seed`."""
 
-    def __init__(self, items: list[str], seed: int, exponent: float = 1.1) -> None:
-        if not items:
-            raise ValueError("nothing to draw from")
+    def __init__(self, items: list[str], seed: int) -> None:
         self.ranked = sorted(items)
         random.Random(f"{seed}/ranking").shuffle(self.ranked)
-        self._edges = list(accumulate(1 / rank**exponent for rank in range(1, len(self.ranked) + 1)))
+        self._edges = list(accumulate(1 / rank**1.1 for rank in range(1, len(self.ranked) + 1)))
 
     def draw(self, rng: random.Random) -> str:
         """Draw a random item. Those of a higher rank come up more often."""
-        return self.ranked[bisect_left(self._edges, rng.random() * self._edges[-1])]
+        return rng.choices(self.ranked, cum_weights=self._edges)[0]
 
 
 class Pools(NamedTuple):
@@ -66,14 +63,13 @@ class Pools(NamedTuple):
         return [*self.both, *self.near, *self.far, *self.fought]
 
 
-def review_pools(modules: list[str], seed: int, scale: int = 12) -> Pools:
-    """Pools of about `scale` keys each, from the names of `modules`."""
-    names = sorted(modules)
-    random.Random(f"{seed}/pools").shuffle(names)
-    sizes = [4 * scale, 2 * scale, scale, scale, scale]
-    keys = [f"review:{names[n % len(names)]}:{n // len(names)}" for n in range(sum(sizes))]
-    edges = list(accumulate(sizes, initial=0))
-    return Pools(*(keys[low:high] for low, high in pairwise(edges)))
+def _reviews(pool: str, count: int) -> list[str]:
+    return [f"review:{pool}:{number}" for number in range(count)]
+
+
+POOLS = Pools(
+    _reviews("steady", 48), _reviews("both", 24), _reviews("near", 12), _reviews("far", 12), _reviews("fought", 12)
+)
 
 
 def plan_writes(pools: Pools, *, cut_off: bool, rng: random.Random) -> list[tuple[str, str]]:
@@ -102,14 +98,13 @@ class Crawl:
         self._cache = cache
         self._name = name
 
-    async def log_in(self, *, writes: bool) -> float:
-        """Write the user sessions, or wait until they arrive, and read them. Returns the monotonic time at the end."""
+    async def log_in(self, *, writes: bool) -> None:
+        """Write the user sessions, or wait until they arrive, and read them."""
         if writes:
             self._cache.update(dict.fromkeys(SESSIONS, self._name))
         while not all(key in self._cache for key in SESSIONS):  # noqa: ASYNC110 - other processes write them
             await trio.sleep(_POLL_EVERY)
         self.read()
-        return time.monotonic()
 
     def read(self) -> None:
         """Read each session."""
@@ -142,18 +137,15 @@ class Overload:
         self._overtaken = 0  # images that were still missing at the latest log-out
         cache.on("set", "deleted", prefix=OVERLOAD, call=self._observe)
 
-    async def log_in(self) -> float:
-        """Write the log-ins that `burst` deletes, and wait until all have them. Returns the monotonic time then."""
+    async def log_in(self) -> None:
+        """Write the log-ins that `burst` deletes, and wait until all have them."""
         self._cache.update(dict.fromkeys(LOGINS, True))
         await self._cache.areplicated(to="all", timeout=None)
-        return time.monotonic()
 
-    async def burst(self) -> float:
-        """Overload the link with images, and then delete the log-ins. Returns the monotonic time at the end."""
+    async def burst(self) -> None:
+        """Overload the link with images, and then delete the log-ins."""
         self._cache.update({key: os.urandom(_IMAGE_BYTES) for key in IMAGES})
-        for key in LOGINS:
-            self._cache.delete(key)
-        return time.monotonic()
+        self._cache.delete_many(LOGINS)
 
     def _observe(self, event: Event) -> None:
         if event.kind == "deleted" and event.key in LOGINS:
@@ -173,9 +165,7 @@ class Overload:
             "overtaken": self._overtaken,
         }
 
-    async def clean_up(self) -> float:
-        """Delete the images everywhere, to make room for the next phase. Returns the monotonic time at the end."""
-        for key in IMAGES:
-            self._cache.delete(key)
+    async def clean_up(self) -> None:
+        """Delete the images everywhere, to make room for the next phase."""
+        self._cache.delete_many(IMAGES)
         await self._cache.areplicated(to="all", timeout=None)
-        return time.monotonic()

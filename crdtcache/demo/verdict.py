@@ -13,7 +13,6 @@ report all the time, so their reports survive a SIGKILL. Versions are kept as te
 strings is the order of the versions.
 """
 
-import math
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -224,21 +223,14 @@ class Facts:
     leaks: int = 0  # writes made on one side of the cut and seen on the other side before the heal
     overwritten: int = 0  # conflicts that the processes counted
     resurrections: list[str] = field(default_factory=list)
-    deaths: list[str] = field(default_factory=list)  # processes that ended unexpectedly
     finals: dict[str, dict[str, str]] = field(default_factory=dict)  # node -> key -> visible version
     digests: dict[str, str] = field(default_factory=dict)
     arrivals: dict[str, Arrivals] = field(default_factory=dict)  # by node behind the slow link
-    filled: dict[str, dict[str, int]] = field(default_factory=dict)  # node -> its counts when the cache was overfull
+    filled: Mapping[str, Mapping[str, int]] = field(
+        default_factory=dict
+    )  # node -> its counts when the cache was overfull
     # Each node's counts after the deploy, summed over its old and its new process.
-    deployed: dict[str, dict[str, int]] = field(default_factory=dict)
-
-
-def percentile(numbers: Iterable[float], share: float) -> float | None:
-    """The nearest-rank percentile, 0 < `share` <= 1; None if there are no numbers."""
-    ranked = sorted(numbers)
-    if not ranked:
-        return None
-    return ranked[max(1, math.ceil(share * len(ranked))) - 1]
+    deployed: Mapping[str, Mapping[str, int]] = field(default_factory=dict)
 
 
 def decide(facts: Facts) -> list[Finding]:
@@ -255,7 +247,6 @@ def decide(facts: Facts) -> list[Finding]:
         _slow_link(facts),
         _full(facts),
         _deployed(facts),
-        *_deaths(facts),
     ]
 
 
@@ -360,13 +351,6 @@ def _deployed(facts: Facts) -> Finding:
 def _hot(total: Mapping[str, int]) -> str:
     reads, misses = total["session_reads"], total["session_misses"]
     return f"hot keys {'were lost' if misses else 'stayed'}: {misses} of {reads} reads missed"
-
-
-def _deaths(facts: Facts) -> list[Finding]:
-    if not facts.deaths:
-        return []
-    text = f"ended unexpectedly: {', '.join(facts.deaths)}"
-    return [Finding("processes", False, text, {"deaths": facts.deaths})]
 
 
 def _differing(facts: Facts) -> list[str]:

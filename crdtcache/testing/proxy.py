@@ -22,8 +22,6 @@ from crdtcache.network.framing import HEADER
 from crdtcache.network.security.hello import HANDSHAKE_BYTES, MAGIC, OPENING_BYTES, NotAPeer, unpack
 from crdtcache.process.platforms import RESET_ON_CLOSE
 
-__all__ = ["Relay", "named_in", "reset"]
-
 _HANDSHAKE_SECONDS = 3.0
 _QUEUE = 1_024  # chunks in flight per direction; a full queue stops the reading, and TCP tells the sender
 type _Queue = trio.MemorySendChannel[tuple[float, bytes]]
@@ -64,7 +62,6 @@ class Relay:
         target: Callable[[str], tuple[str, int] | None],
         delay: Callable[[str, str], float],
     ) -> None:
-        self.counts = {"open": 0, "opened": 0, "reset": 0, "refused": 0, "dropped_bytes": 0, "relayed_bytes": 0}
         self._places = places
         self._known = set(places.values())
         self._field = field
@@ -85,19 +82,16 @@ class Relay:
             nursery.start_soon(trio.serve_listeners, partial(self._serve, name), listeners)
         return ports
 
-    def cut(self, between: Callable[[str, str], bool]) -> tuple[int, int]:
+    def cut(self, between: Callable[[str, str], bool]) -> int:
         """Cut the links for which `between(source, target)` is true. That replaces all earlier cuts.
 
-        Returns (connections reset, bytes in flight that were dropped).
+        Returns the number of connections that are reset.
         """
         self._cut = between
         hit = [each for each in self._connections if between(each.source, each.target)]
-        dropped = sum(each.in_flight for each in hit)
         for each in hit:
             each.scope.cancel()
-        self.counts["reset"] += len(hit)
-        self.counts["dropped_bytes"] += dropped
-        return len(hit), dropped
+        return len(hit)
 
     def throttle(self, between: Callable[[str, str], bool], bits_per_second: float) -> None:
         """Limit the rate from one place to another where `between` says so, and nowhere else."""
@@ -126,31 +120,22 @@ class Relay:
                 await trio.sleep(2 * self._delay(source, target) + self._delay(target, source))
             address = self._target(name)
             if address is None or self._cut(source, target):
-                self.counts["refused"] += 1
                 return
             far = await trio.open_tcp_stream(*address)
             if self._cut(source, target):  # the link was cut while this connection was being opened
-                self.counts["refused"] += 1
                 reset(far)
                 return
             connection = _RelayedConnection(source, target, near, far)
             self._connections.append(connection)
-            self.counts["opened"] += 1
             try:
                 await connection.run(handshake, self._arrival)
             finally:
                 self._connections.remove(connection)
-                self.counts["relayed_bytes"] += connection.relayed
                 reset(far)
         except _GONE:
             pass  # a peer that went away, or a service that does not listen yet: the dialler gets the reset below
         finally:
             reset(near)
-
-    def status(self) -> dict[str, int]:
-        """The numbers of connections and of relayed and dropped bytes, including the connections that are open now."""
-        relayed = self.counts["relayed_bytes"] + sum(each.relayed for each in self._connections)
-        return {**self.counts, "open": len(self._connections), "relayed_bytes": relayed}
 
 
 def _nobody(source: str, target: str) -> bool:  # noqa: ARG001 - as `cut` asks
@@ -164,8 +149,6 @@ class _RelayedConnection:
         self.source = source
         self.target = target
         self.scope = trio.CancelScope()
-        self.in_flight = 0  # bytes taken from one end and not yet handed to the other
-        self.relayed = 0
         self._near = near
         self._far = far
 
@@ -189,8 +172,6 @@ class _RelayedConnection:
                 await trio.sleep_until(due)
                 if chunk:
                     await target.send_all(chunk)
-                    self.in_flight -= len(chunk)
-                    self.relayed += len(chunk)
                 else:
                     await target.send_eof()
 
@@ -199,7 +180,6 @@ class _RelayedConnection:
         with send:
             while chunk:
                 chunk = bytes(await source.receive_some())
-                self.in_flight += len(chunk)
                 await send.send((arrival(len(chunk)), chunk))
 
 

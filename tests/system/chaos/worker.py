@@ -15,6 +15,7 @@ here, by the handler of an event; the test asks afterwards. Asking over a pipe a
 """
 
 import hashlib
+import json
 import logging
 import os
 import random
@@ -31,7 +32,7 @@ from crdtcache import Node
 from crdtcache.cache.events.event import Event
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import Version
-from crdtcache.demo.processes import commands, run_child, say, unpack_line
+from crdtcache.demo.processes import commands, run_child, say
 from crdtcache.tuning import Tuning
 from tests.system.chaos.growth import usage
 from tests.system.chaos.network import enter
@@ -408,7 +409,7 @@ def first_order() -> Order | None:
         if not chunk:
             return None
         line += chunk
-    return unpack_line(line)
+    return dict(json.loads(line))
 
 
 def main() -> int:

@@ -6,10 +6,22 @@ import sys
 import pytest
 import trio
 
-from crdtcache.demo.processes import MAX_LINE, ChildGone, Crew, pack_line, split_lines, unpack_line
+from crdtcache.demo.processes import ChildGone, Crew, commands, pack_line, run_child, say, whole_lines
 from tests.waiting import aeventually
 
-RELAY = "crdtcache.demo.relay"
+PARROT = __name__
+
+
+def main():
+    """A child that repeats each command, as its answer and once more unasked."""
+
+    async def repeat():
+        async for command in commands():
+            assert command["do"] == "repeat", f"no command {command['do']!r}"
+            say(command)
+            say({"heard": command["id"]})
+
+    return run_child(repeat)
 
 
 class Notes:
@@ -36,11 +48,10 @@ def alive(pid):
 async def test_ask_answers_and_what_is_said_unasked_is_heard(nursery, tmp_path):
     notes = Notes()
     crew = notes.crew(nursery, tmp_path)
-    child = await crew.launch("relay", RELAY)
-    answer = await child.ask("open", services={"eu-1": "eu"}, delays=[["eu", "eu", 0]])
-    assert list(answer["ports"]) == ["eu-1"]
+    child = await crew.launch("parrot", PARROT)
+    assert (await child.ask("repeat", word="hello"))["word"] == "hello"
     await aeventually(lambda: notes.heard)
-    assert notes.heard[0]["counts"]["open"] == 0
+    assert notes.heard == [{"heard": 1}]
     await crew.close()
     assert child.process.returncode == 0
     assert notes.died == []
@@ -48,42 +59,42 @@ async def test_ask_answers_and_what_is_said_unasked_is_heard(nursery, tmp_path):
 
 async def test_many_may_speak_at_once_and_a_cancelled_one_does_not_garble_the_rest(nursery, tmp_path):
     crew = Notes().crew(nursery, tmp_path)
-    child = await crew.launch("relay", RELAY)
-    await child.ask("open", services={"eu-1": "eu"}, delays=[])
+    child = await crew.launch("parrot", PARROT)
+    await child.ask("repeat")
     long = "eu-1" * 50_000  # more than the pipe holds
     answers = []
 
     async def ask():
-        answers.append(await child.ask("gone", node=long))
+        answers.append(await child.ask("repeat", node=long))
 
     async with trio.open_nursery() as speakers:
         for _ in range(5):
             speakers.start_soon(ask)
     assert len(answers) == 5
     with trio.move_on_after(0.001):
-        await child.ask("gone", node=long)
-    assert (await child.ask("heal"))["at"] > 0
+        await child.ask("repeat", node=long)
+    assert (await child.ask("repeat", word="last"))["word"] == "last"
     await crew.close()
 
 
 async def test_a_killed_child_is_gone_at_once_and_expected_to_be(nursery, tmp_path):
     notes = Notes()
     crew = notes.crew(nursery, tmp_path)
-    child = await crew.launch("relay", RELAY)
-    await child.ask("open", services={}, delays=[])
-    await crew.kill("relay")
+    child = await crew.launch("parrot", PARROT)
+    await child.ask("repeat")
+    await crew.kill("parrot")
     assert not alive(child.process.pid)
     assert notes.died == []
-    with pytest.raises(ChildGone, match="relay"):
-        await child.ask("heal")
+    with pytest.raises(ChildGone, match="parrot"):
+        await child.ask("repeat")
     await crew.close()
 
 
 async def test_a_child_that_ends_unexpectedly_is_reported_with_the_end_of_its_log(nursery, tmp_path):
     notes = Notes()
     crew = notes.crew(nursery, tmp_path)
-    child = await crew.launch("relay", RELAY)
-    with pytest.raises(ChildGone, match=r"relay ended, asked to fly(.|\n)*no command 'fly'"):
+    child = await crew.launch("parrot", PARROT)
+    with pytest.raises(ChildGone, match=r"parrot ended, asked to fly(.|\n)*no command 'fly'"):
         await child.ask("fly")
     await aeventually(lambda: notes.died)
     await crew.close()
@@ -91,9 +102,9 @@ async def test_a_child_that_ends_unexpectedly_is_reported_with_the_end_of_its_lo
 
 async def test_a_child_that_does_not_answer_in_time_counts_as_gone(nursery, tmp_path):
     crew = Notes().crew(nursery, tmp_path)
-    child = await crew.launch("relay", RELAY)
+    child = await crew.launch("parrot", PARROT)
     with pytest.raises(ChildGone, match="did not answer in 0"):
-        await child.ask("open", services={}, delays=[], within=0)
+        await child.ask("repeat", within=0)
     await crew.close()
 
 
@@ -109,8 +120,8 @@ async def test_children_end_when_their_conductor_is_killed(tmp_path):
                 async def main():
                     async with trio.open_nursery() as nursery:
                         crew = Crew(nursery, pathlib.Path({str(tmp_path)!r}), lambda *heard: None, id)
-                        child = await crew.launch("relay", {RELAY!r})
-                        await child.ask("open", services={{}}, delays=[])
+                        child = await crew.launch("parrot", {PARROT!r})
+                        await child.ask("repeat")
                         print(child.process.pid, flush=True)
                         await trio.sleep_forever()
                 trio.run(main)
@@ -133,23 +144,16 @@ def test_lines_come_whole_however_the_bytes_are_cut():
     for size in (1, 7, len(stream)):
         buffer, lines = bytearray(), []
         for start in range(0, len(stream), size):
-            lines += split_lines(buffer, stream[start : start + size])
-        assert [unpack_line(line) for line in lines] == sent
+            lines += whole_lines(buffer, stream[start : start + size])
+        assert lines == sent
         assert not buffer
-
-
-def test_a_line_without_end_and_one_that_is_no_object_are_refused():
-    with pytest.raises(ValueError, match=str(MAX_LINE)):
-        split_lines(bytearray(MAX_LINE), b"x")
-    with pytest.raises(ValueError, match="not an object"):
-        unpack_line(b"[1]")
 
 
 async def test_a_crew_can_be_closed_when_its_nursery_is_already_cancelled(tmp_path):
     with trio.fail_after(10):
         async with trio.open_nursery() as nursery:
             crew = Notes().crew(nursery, tmp_path)
-            child = await crew.launch("relay", RELAY)
+            child = await crew.launch("parrot", PARROT)
             try:
                 nursery.cancel_scope.cancel()
                 await trio.sleep_forever()

@@ -51,8 +51,7 @@ def test_a_short_run_holds(tmp_path):
     assert done.returncode == 0, done.stderr
     assert sorted(tmp_path.iterdir()) == before
     assert "everything holds" in done.stderr
-    assert "requests/s" not in done.stderr.partition("writing has stopped")[2]
-    assert "\x1b" not in done.stderr
+    assert "requests so far" not in done.stderr.partition("writing has stopped")[2]
     document = json.loads(done.stdout)
     assert document["ok"] is True
     checks = document["checks"]
@@ -69,16 +68,16 @@ def test_a_short_run_holds(tmp_path):
     assert done.stderr.count("hot keys stayed: 0 of") == 2
     assert document["traffic"]["hits"] > 0
     assert document["traffic"]["shared"] > 0
-    assert document["traffic"]["saved_ms"] > 0
-    assert document["relay"]["reset"] > 0
-    assert document["relay"]["refused"] > 0
+    assert document["traffic"]["saved_us"] > 0
+    assert "cut off: 0 connections" not in done.stderr
+    assert len(document["write_to_visible_ms"]) == 9
     for row in document["write_to_visible_ms"]:
         assert row["samples"] > 0
         assert row["p50"] >= row["one_way_ms"] - 0.5  # nothing is faster than the relay lets it be
 
 
 @pytest.mark.slow
-def test_ctrl_c_gives_the_terminal_back_and_leaves_no_process(tmp_path):
+def test_ctrl_c_leaves_no_process(tmp_path):
     ours, theirs = pty.openpty()
     demo = subprocess.Popen(
         [sys.executable, "-m", "crdtcache", "demo", "--regions", "eu,us", "--nodes", "1"],
@@ -91,10 +90,10 @@ def test_ctrl_c_gives_the_terminal_back_and_leaves_no_process(tmp_path):
     os.close(theirs)
     try:
         shown = b""
-        while b"[WORK]" not in shown:
+        while b"processes are connected" not in shown:
             shown += os.read(ours, 65_536)
         children = descendants(demo.pid)
-        assert len(children) >= 3  # two services and the network; a short-lived child may be among them
+        assert len(children) >= 2  # the services; a short-lived child may be among them
         demo.send_signal(signal.SIGINT)
         while True:
             try:
@@ -109,7 +108,6 @@ def test_ctrl_c_gives_the_terminal_back_and_leaves_no_process(tmp_path):
         demo.kill()
         demo.wait()
         os.close(ours)
-    assert shown.count(b"\x1b[?25l") == shown.count(b"\x1b[?25h") == 1
     assert b"Traceback" not in shown
     deadline = time.monotonic() + 30
     while left := [pid for pid in children if alive(pid)]:

@@ -8,7 +8,7 @@ from crdtcache.network.security.hello import pack
 from crdtcache.testing.proxy import Relay, named_in
 from tests.unit.network.test_handshake import HELLO
 from tests.unit.network.test_handshake import PLAIN as OPENING
-from tests.waiting import LIMIT_S, aeventually
+from tests.waiting import LIMIT_S
 
 DELAYS = {("eu", "ap"): 0.08, ("ap", "eu"): 0.05}
 SERVICES = {"eu-1": "eu", "eu-2": "eu", "ap-1": "ap"}
@@ -142,19 +142,18 @@ async def test_a_cut_resets_what_is_open_drops_what_is_in_flight_and_refuses_new
     inside = await dial(ports, "eu-2", "eu")
     await take(crossing, len(greeting("eu")))
     await take(inside, len(greeting("eu")))
+    taken = trio.Event()
     with monkeypatch.context() as patch:
-        patch.setitem(DELAYS, ("eu", "ap"), 60.0)
+        patch.setattr(relay, "_delay", lambda *_: taken.set() or 60.0)
         await crossing.send_all(b"never seen")
-        await aeventually(lambda: sum(each.in_flight for each in relay._connections) == len(b"never seen"))
-    assert relay.cut(around_ap) == (1, len(b"never seen"))
+        await taken.wait()
+    assert relay.cut(around_ap) == 1
     assert await refused(crossing)
     assert await refused(await dial(ports, "ap-1", "eu"))
     assert await refused(await dial(ports, "eu-1", "ap"))
     assert b"never seen" not in echoes["ap-1"].taken
     await inside.send_all(b"still here")
     assert await take(inside, 10) == b"still here"
-    assert relay.status()["refused"] == 2
-    assert relay.status()["reset"] == 1
     relay.heal()
     again = await dial(ports, "ap-1", "eu")
     with trio.fail_after(LIMIT_S):

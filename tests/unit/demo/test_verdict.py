@@ -2,7 +2,7 @@
 
 import pytest
 
-from crdtcache.demo.verdict import Arrivals, Facts, Ledger, decide, honours, percentile, stamp_ms
+from crdtcache.demo.verdict import Arrivals, Facts, Ledger, decide, honours, stamp_ms
 
 WALL = 1_700_000_000_000
 NODES = ["eu-1", "us-1", "ap-1"]
@@ -157,10 +157,6 @@ def read_nothing_after_the_deploy(facts):
     facts.deployed["ap-1"] = dict(FILLED)
 
 
-def lose_a_process(facts):
-    facts.deaths.append("eu-1")
-
-
 @pytest.mark.parametrize(
     ("spoil", "names"),
     [
@@ -186,7 +182,6 @@ def lose_a_process(facts):
         (never_overflow, {"full"}),
         (lose_a_hot_key_in_the_deploy, {"deploy"}),
         (read_nothing_after_the_deploy, {"deploy"}),
-        (lose_a_process, {"processes"}),
     ],
 )
 def test_what_goes_wrong_is_named(spoil, names):
@@ -270,11 +265,3 @@ def test_a_row_that_is_no_operation_is_refused():
 
 def test_the_stamp_of_a_version():
     assert stamp_ms(version(7, "eu-1")) == WALL + 7
-
-
-def test_percentile_is_the_nearest_rank():
-    assert percentile([], 0.5) is None
-    assert percentile([3.0], 0.99) == 3.0
-    assert percentile([4, 1, 3, 2], 0.5) == 2
-    assert percentile(range(1, 101), 0.99) == 99
-    assert percentile(range(1, 101), 1.0) == 100
