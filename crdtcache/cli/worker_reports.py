@@ -38,7 +38,9 @@ class WorkerReports:
         facts = {**roles.replica_status(), **conditions_json(self._assembly.conditions.current()), **(notes or {})}
         facts["disk_holder"] = holder_of(roles)
         if roles.replica is not None:
-            facts["seeds"] = seeds_of(roles.replica, roles.settings, self._assembly.state.clock.reading())
+            reading = self._assembly.state.clock.reading()
+            facts["seeds"] = seeds_of(roles.replica, roles.settings, reading)
+            facts["takes_riders"] = roles.replica.report.takes_riders(reading)
         deputy = next(iter(self.joined), None)
         for worker, last_report in self.joined.items():
             report = facts

@@ -151,6 +151,59 @@ def test_a_quick_result_reaches_another_host_with_a_later_frame(monkeypatch):
             sim.call(Library.serve, lambda site, book=book: site.title(book))
             sleep(0.03)
             at_once.append(has_arrived(book))
-            sleep(0.53)
+            sleep(1.53)
             assert has_arrived(book)
         assert at_once.count(False) >= 3
+
+
+def result_kept_by_its_worker(sim, books):
+    """The first of `books` whose result the replica of the first host lacks, a moment after the response."""
+
+    def is_in_replica(site, book):
+        return Internals(site.cache).trace(f"title:{book}").entry is not None
+
+    for book in books:
+        sim.call(lambda site: site.cache.set("busy", 1))  # the worker then trusts the absences in shared memory
+        sleep(0.01)
+        assert sim.call(Library.serve, lambda site, book=book: site.title(book)) == "draft"
+        sleep(0.01)
+        if not sim.call(is_in_replica, book, worker=1):
+            return book
+    return None
+
+
+@pytest.mark.skipif(not hasattr(extension, "SharedMemoryWriter"), reason="needs Linux and the extension")
+class TestAResultThatWaitsInItsWorker:
+    @pytest.fixture(autouse=True)
+    def without_cached_pages(self, monkeypatch):
+        monkeypatch.setattr(RequestScope, "notes_results", False)
+
+    def test_each_ending_beats_it_from_its_own_host_and_from_another(self):
+        books = itertools.count()
+        with library(2, workers=2) as (sim, titles):
+            sleep(5)
+            for ending, host in itertools.product(["scan", "invalidate", "put", "cache_clear", "refresh"], sim.hosts):
+                book = result_kept_by_its_worker(sim, itertools.islice(books, 5))
+                assert book is not None, ending
+                titles[book] = "final"
+                sim.call(ENDINGS[ending], book, at=host, worker=1)
+                sleep(1.6)
+                shown = {sim.call(lambda site, book=book: site.title(book), at=each) for each in sim.hosts}
+                assert shown == {"final"}, (ending, host)
+
+    def test_its_worker_hits_it_and_delivers_it_at_a_close(self):
+        with library(2, workers=2) as (sim, titles):
+            sleep(5)
+            book = result_kept_by_its_worker(sim, range(5))
+            titles[book] = "not loaded again"
+            assert sim.call(lambda site: site.title(book)) == "draft"
+            sim.call(lambda site: site.cache.close())
+            assert sim.call(lambda site: site.title(book), worker=1) == "draft"
+
+    @pytest.mark.parametrize(("hosts", "ahead_s"), [(1, 0), (2, 0.4)])
+    def test_none_waits_on_a_lone_host_or_beside_a_wrong_clock(self, hosts, ahead_s):
+        with library(hosts, workers=2) as (sim, _):
+            if ahead_s:
+                sim.fault("skew", sim.hosts[1], 600, by=ahead_s)
+            sleep(10)
+            assert result_kept_by_its_worker(sim, range(5)) is None
