@@ -105,11 +105,13 @@ class Context:
             self._dots.pop(origin, None)
         self.prune_point = max(self.prune_point, prune_point)
 
-    def advance(self, origin: int, to: int) -> None:
-        """Raise the frontier of `origin`, and drop the dots that it passes."""
+    def advance(self, origin: int, to: int, last: int = 0) -> None:
+        """Raise the frontier of `origin`, and drop the dots that it passes. `last` is its latest write up to there."""
         if to <= self.frontier.get(origin, self.prune_point):
             return
         self.frontier[origin] = to
+        if last > self.last.get(origin, 0):
+            self.last[origin] = min(last, to)
         dots = self._dots.get(origin)
         if dots:
             beyond = {stamp: None for stamp in dots if stamp > to}

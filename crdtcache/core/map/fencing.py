@@ -12,7 +12,7 @@ Refused: a floor for each node. Two nodes that take turns would count up from di
 from typing import Final
 
 from crdtcache.core.clock import STEP
-from crdtcache.core.entry import STAMP, Entry, is_pinned
+from crdtcache.core.entry import STAMP, Entry
 
 _GREATEST_BASE: Final = 1 << 62  # so that a token fits a BIGINT
 
@@ -45,9 +45,8 @@ class Fencing:
         return True
 
     def note(self, entry: Entry) -> None:
-        """Remember the stamp of `entry` if that may be a lock."""
-        if is_pinned(entry):
-            self._latest_pin = max(self._latest_pin, entry[STAMP])
+        """Remember the stamp of a pinned entry, which may be a lock."""
+        self._latest_pin = max(self._latest_pin, entry[STAMP])
 
     def set_back(self, last: int, earliest: int) -> None:
         """Stamps have reached `last`, and go on from `earliest`.

@@ -10,7 +10,7 @@ from itertools import chain, islice
 from typing import NamedTuple
 
 from crdtcache.core import shares
-from crdtcache.core.clock import MS, Reading, stamp_ms
+from crdtcache.core.clock import COUNTER_BITS, MS, Reading
 from crdtcache.core.entry import DEAD, EXPIRES, STAMP, STATE, TOUCH, Entry, Key
 from crdtcache.core.table.budget import Budget
 from crdtcache.core.table.pins import SizedGroup
@@ -140,7 +140,7 @@ class Tombstones:
             queue.pop(key, None)
         if entry is not None and entry[STATE] == DEAD:
             expires, tuning = entry[EXPIRES], self._tuning
-            ended_ms = max(expires, stamp_ms(entry[STAMP]))  # a released lock has an expiry before its stamp
+            ended_ms = max(expires, entry[STAMP] >> COUNTER_BITS)  # a released lock has an expiry before its stamp
             old = reading.wall_ms - ended_ms > tuning.min_dead_age_ms + tuning.max_drift_ms
             (self.aged if old else self.ttl_expired if expires else self.deleted)[key] = reading.mono_ns
 
