@@ -2,6 +2,9 @@
 
 A list may have thousands of tag versions, and further lists. Python checks each once, and notes the exact entries that
 it has found valid. From then on the C code compares those. A node skips even that while none of its entries changes.
+
+An invalidation of a plain key changes that key and the tag of its call. So the tag matters only once the key has lost
+the entry that the run has read. Until then it is left out, which halves the work.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -9,9 +12,9 @@ from itertools import starmap
 from operator import itemgetter
 from typing import Final, NamedTuple, Protocol
 
-from crdtcache.cache.special_tag_versions import NO_LIST, is_shared, list_key, listed_in
+from crdtcache.cache.special_tag_versions import CALL_TAG, NO_LIST, is_shared, list_key, listed_in
 from crdtcache.cache.state.node_state import NodeState
-from crdtcache.core.entry import ORIGIN, STAMP, Entry, Key
+from crdtcache.core.entry import AS_OF, ORIGIN, STAMP, Entry, Key
 from crdtcache.values.tag_envelope import TagVersion, TagVersions
 
 _MOST_BYTES: Final = 16 << 20
@@ -116,10 +119,16 @@ class CheckedLists:
         if not listed:
             return _SortedList((), (NO_LIST,), ())
         exact, others = [], []
+        implied: set[Key] = set()  # a part comes before the tag of its call
         for each in self._reader.prefetched([each for each in listed if not is_shared(each)], itemgetter(0)):
-            entry = self._reader.tag_here(each[0], wall_ms) if has_native else None
+            key, time, _ = each
+            if key in implied:
+                continue
+            entry = self._reader.tag_here(key, wall_ms) if has_native else None
             if entry is not None and entry[STAMP] and self._reader.accepts(*each):
-                exact.append((each[0], entry[STAMP], entry[ORIGIN]))
+                exact.append((key, entry[STAMP], entry[ORIGIN]))
+                if isinstance(key, str) and time == entry[AS_OF]:
+                    implied.add(CALL_TAG + key)
             else:
                 others.append(each)
         self._bytes += _VERSION_BYTES * len(listed)

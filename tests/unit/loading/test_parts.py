@@ -316,8 +316,10 @@ def test_a_part_that_expires_ends_nothing_but_its_later_removal_does(cache, cloc
     assert site.home.peek(1) is MISSING
 
 
-def test_an_invalidation_counts_even_if_the_part_is_loaded_again_with_an_equal_value(cache, clock):
-    site = Menu(cache, 1)
+@pytest.mark.parametrize("count", [1, 20])
+def test_an_invalidation_counts_even_if_the_part_is_loaded_again_with_an_equal_value(cache, clock, count):
+    site = Menu(cache, count)
+    site.home(1)
     site.home(1)
     clock.tick(5)
     site.row.invalidate(0)
