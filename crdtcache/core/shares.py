@@ -58,6 +58,14 @@ GHOSTS: Final = 1 / 2
 GHOSTS_ON_DISK: Final = 3 / 4
 """The same if a disk has their values. Such a key gives a hit for far less memory than a value."""
 
+OWN_TAGS_ON_DISK: Final = 1 / 2
+"""Beside a disk, the keys of evicted own tags take no room from other keys, up to this much on top of `max_bytes`.
+
+A result with a version or a variant has such a tag, which is as large as its own key.
+
+Refused: results without tags, which an invalidation would end by its tombstone. A result may outlive any tombstone.
+"""
+
 RETAINED: Final = 5 / 4
 """The keys that are kept for absent members (F4) may take this much of the room for ghosts: all of a full index."""
 

@@ -70,6 +70,7 @@ class Budget(ABC):
     overhead: int
     sizes: dict[int, int]
     indexes_disk = False  # whether a disk has room for the values of most ghosts
+    for_own_tags = 0  # the bytes of ghosts that come on top of `max_bytes` (`shares.OWN_TAGS_ON_DISK`)
 
     def __init__(self, maxsize: int | None, max_bytes: int | None, index_bytes: int) -> None:
         self.maxsize = maxsize

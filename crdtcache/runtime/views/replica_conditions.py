@@ -168,7 +168,7 @@ def _index_pressure(replica: Replica, max_bytes: int, lately: list[str]) -> list
     budget = replica.table.budget
     found = []
     limit = f"max_bytes={max_bytes}"
-    far_above = budget.bytes > shares.OVERRUN * max_bytes
+    far_above = budget.bytes - budget.for_own_tags > shares.OVERRUN * max_bytes
     if far_above and not budget.evicts() and not has_many_counters(budget):
         text = (
             f"{limit} is exceeded: {budget.sizes[GHOST]} bytes are keys of evicted values, which other members have in "
