@@ -3,11 +3,10 @@
 from collections.abc import Iterable
 from typing import Any, Final
 
-from sqlalchemy import event
+from sqlalchemy import Executable, event
 from sqlalchemy.orm import Load
 from sqlalchemy.orm.util import LoaderCriteriaOption
 
-from crdtcache.contrib._sqlalchemy import needed_parts
 from crdtcache.values.libraries.sqlalchemy_rows import MAY_BE_FILTERED
 
 _NO_LOAD: Final = (("lazy", "noload"),)
@@ -15,15 +14,15 @@ _JOINED: Final = (("lazy", "joined"),)
 _EXPRESSION: Final = (("query_expression", True),)  # `with_expression` keeps its argument among the criteria
 
 
-def has_filter(context: object) -> bool:
+def has_filter(context: Any) -> bool:
     """Whether the statement of an execution uses `contains_eager`, `and_()`, `noload` or `with_loader_criteria`."""
-    options = getattr(getattr(context, "invoked_statement", None), "_with_options", ())  # a string has neither
-    return bool(options) and is_among(options)
+    statement = context.invoked_statement  # None for a string
+    return isinstance(statement, Executable) and is_among(statement._with_options)  # noqa: SLF001
 
 
 def is_among(options: Iterable[object]) -> bool:
     """Whether one of the `options` of a query is a filter."""
-    return needed_parts.are_present() and any(map(_is_filter, options))
+    return any(map(_is_filter, options))
 
 
 def _is_filter(option: object) -> bool:

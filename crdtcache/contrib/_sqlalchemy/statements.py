@@ -4,6 +4,7 @@ import re
 from typing import Any, Final
 
 from sqlalchemy.sql import visitors
+from sqlalchemy.sql.expression import GenerativeSelect
 
 _LOCKS_DATABASE: Final = re.compile(r"\s*BEGIN\s+(?:IMMEDIATE|EXCLUSIVE)\b", re.IGNORECASE)
 _ASKS_FOR_LOCK: Final = "_crdtcache_locks"  # an attribute of a compiled statement
@@ -15,8 +16,8 @@ def omits_lock(context: Any) -> bool:
     if compiled is None or context.dialect.name not in ("sqlite", "mssql"):
         return False
     if (locks := getattr(compiled, _ASKS_FOR_LOCK, None)) is None:
-        parts = visitors.iterate(compiled.statement)
-        locks = any(getattr(part, "_for_update_arg", None) is not None for part in parts)
+        queries = [part for part in visitors.iterate(compiled.statement) if isinstance(part, GenerativeSelect)]
+        locks = any(query._for_update_arg is not None for query in queries)  # noqa: SLF001
         setattr(compiled, _ASKS_FOR_LOCK, locks)
     return locks
 

@@ -1,9 +1,9 @@
-"""If SQLAlchemy or Django has renamed a private part, transactions and `attach` take a safe way."""
+"""If SQLAlchemy has renamed a private part, `attach` raises, and overlooks no lock or filter."""
 
 import pytest
 
 from tests.extras import needed
-from tests.system.contrib.test_lost_private_parts import warns_once, without
+from tests.system.contrib.test_lost_private_parts import without
 
 SHOP = """
 import logging, tempfile
@@ -47,20 +47,10 @@ with orm.Session(engine) as session:
 
 @pytest.mark.sampled
 @pytest.mark.parametrize("part", ["_for_update_arg", "_with_options", "invoked_statement"])
-def test_without_a_part_of_sqlalchemy_no_row_is_cached(part, tmp_path):
+def test_without_a_part_of_sqlalchemy_a_query_raises(part, tmp_path):
     needed("sqlalchemy")
-    output, log = without(part, "sqlalchemy", SHOP + LOCK_AND_FILTER, tmp_path, f"{part}_renamed")
-    assert output == "110 [1] 0"
-    assert warns_once(log, "SQLAlchemy", part)
-
-
-@pytest.mark.long
-def test_without_the_steps_of_an_option_no_row_is_cached(tmp_path):
-    """Too much is named `context` for a rename. So the cache gets a class without it."""
-    hidden = "from crdtcache.contrib._sqlalchemy import needed_parts\nneeded_parts.Load = object\n"
-    output, log = without("eager_from_alias", "sqlalchemy", SHOP + hidden + LOCK_AND_FILTER, tmp_path)
-    assert output == "110 [1] 0"
-    assert warns_once(log, "SQLAlchemy", "context")
+    with pytest.raises(AssertionError, match=f"AttributeError.*'{part}'"):
+        without(part, "sqlalchemy", SHOP + LOCK_AND_FILTER, tmp_path, f"{part}_renamed")
 
 
 UNRECOGNIZED = """
@@ -75,28 +65,4 @@ with orm.Session(engine) as session:
 @pytest.mark.long
 def test_attach_raises_if_it_cannot_recognize_a_mapped_class(tmp_path):
     output, _ = without("_sa_class_manager", "sqlalchemy", SHOP + UNRECOGNIZED, tmp_path)
-    assert "lacks its private part _sa_class_manager" in output
-
-
-IN_DJANGO = """
-import logging
-from django.conf import settings
-settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}})
-from django import db
-from django.db import transaction
-from crdtcache import Node
-
-logging.basicConfig()
-cache = Node()
-load = cache.cached(key="rows")(lambda: 1)
-with transaction.atomic():
-    db.connection.cursor().execute("create table item (id)")
-    print(load(), list(cache))
-"""
-
-
-@pytest.mark.long
-def test_without_its_part_of_django_each_atomic_block_counts(tmp_path):
-    output, log = without("_from_testcase", "django", IN_DJANGO, tmp_path)
-    assert output == "1 []"
-    assert warns_once(log, "Django", "_from_testcase")
+    assert "needs _sa_class_manager" in output

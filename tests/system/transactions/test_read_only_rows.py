@@ -1,6 +1,7 @@
 """A row with cached values is read-only: a write that may rest on them raises, and the database stays as it was."""
 
 import asyncio
+import copy
 import pickle
 from contextlib import nullcontext
 
@@ -187,6 +188,15 @@ def test_a_commit_does_not_pass_over_the_change_of_a_copy(session, post, is_adde
     with pytest.raises(ConfigError, match=r"change of User.credits.*obj = attach\(session, obj\)"):
         session.commit()
     assert saved(session, CREDITS) == [(110,)]
+
+
+def test_a_deepcopy_is_no_change_but_can_be_changed(session, post):
+    twin = copy.deepcopy(post)
+    assert len(copy.deepcopy(post.author.posts)) == len(twin.author.posts) > 0
+    session.commit()
+    twin.author.posts.append(Post(id=3))
+    with pytest.raises(ConfigError, match=r"cannot save the change of User\.posts"):
+        session.commit()
 
 
 @pytest.mark.parametrize("in_request", [False, True])
