@@ -13,6 +13,7 @@ from typing import Any, Final, cast
 
 from django.conf import settings
 from django.core.cache import caches
+from django.core.signals import setting_changed
 from django.db import connections, router
 from django.db.models import Model
 from django.db.models.signals import class_prepared
@@ -22,10 +23,11 @@ from crdtcache.contrib._shared.internals import loads_of
 from crdtcache.errors import ArgumentTypeError, ConfigError
 from crdtcache.loading.loader_api import LoaderApi
 from crdtcache.loading.transactions.django_hooks import follow_django, transaction_of, wrappers
-from crdtcache.loading.transactions.tables import DeclaredTable, DeclaredTables, RowTags
-from crdtcache.process.wait import now
+from crdtcache.loading.transactions.tables import DeclaredTable, DeclaredTables, LoadMoments, RowTags, StateTags
+from crdtcache.process.fork_hooks import in_children
 
-_LOADED: Final = "crdtcache_loaded"  # on `Model._state`: the time, names and values of the object's last load or save
+_LOADED: Final = "crdtcache_loaded"  # on `Model._state`: the `LoadMoments`, names and values of the last load or save
+_MUTABLE: Final = (list, dict)
 
 _tables: Final = DeclaredTables()
 
@@ -54,7 +56,7 @@ def invalidate_on_commit(model: Any, *, tags: RowTags | None = None, alias: str 
         _listen()
     if tags is not None and not hasattr(table.model.from_db, "crdtcache_remembers"):
         _remember_loads(table.model)
-    _tables.add(table)
+    _tables.declare([*_tables.declared, table])
 
 
 class _ModelTable(DeclaredTable):
@@ -63,8 +65,7 @@ class _ModelTable(DeclaredTable):
         self._alias = alias
 
     def cache(self) -> LoaderApi | None:
-        ours = adapter_of(caches[self._alias])
-        return None if ours is None else loads_of(ours._first_use.lazy())
+        return _place_of(self._alias)[0]
 
     def names(self) -> Iterable[str]:
         meta = self.model._meta
@@ -74,11 +75,21 @@ class _ModelTable(DeclaredTable):
         return [each._meta.db_table for each in (self.model, *meta.all_parents, *throughs)]
 
     def tag_prefix(self) -> str | None:
-        return None if settings.CACHES[self._alias].get("KEY_FUNCTION") else spell(caches[self._alias], "")
+        return _place_of(self._alias)[1]
+
+
+@functools.cache  # Django takes longer to find a backend than the node to invalidate a tag
+def _place_of(alias: str) -> tuple[LoaderApi | None, str | None]:
+    """The cache of an alias, and its `tag_prefix`."""
+    ours = adapter_of(caches[alias])
+    prefix = None if settings.CACHES[alias].get("KEY_FUNCTION") else spell(caches[alias], "")
+    return None if ours is None else loads_of(ours._first_use.lazy()), prefix
 
 
 def _listen() -> None:
     follow_django()
+    setting_changed.connect(lambda **_: _place_of.cache_clear(), weak=False)
+    in_children(_place_of.cache_clear)
     class_prepared.connect(_tables.refresh)
     wrappers.append(_execute)
     Model._save_table = _saving(Model._save_table)
@@ -100,11 +111,19 @@ def _remember_loads(model: Any) -> None:
     from_db = model.from_db.__func__
     refresh = model.refresh_from_db
     get_state = model.__getstate__
+    last_query: tuple[Any, LoadMoments] = None, {}  # all rows of a query share one list of names, and so one moment
 
     @functools.wraps(from_db)
-    def remembering(kind: Any, database: str, names: Any, values: Any, **options: Any) -> Any:
-        row = from_db(kind, database, names, values, **options)
-        row._state.crdtcache_loaded = now(), names, values
+    def remembering(kind: Any, database: str, names: Any, values: Any, *, fetch_mode: object = None) -> Any:
+        nonlocal last_query
+        query = last_query
+        if query[0] is not names:
+            query = last_query = names, _tables.moments()
+        if fetch_mode is None:  # a model's own method may lack this argument
+            row = from_db(kind, database, names, values)
+        else:
+            row = from_db(kind, database, names, values, fetch_mode=fetch_mode)
+        row._state.crdtcache_loaded = query[1], names, values
         return row
 
     @functools.wraps(refresh)
@@ -125,19 +144,19 @@ def _remember_loads(model: Any) -> None:
 
 def _remember(row: Any, database: str, fields: Any) -> None:
     """Note that the database has the values of these `fields` of an object. None stands for all that it has loaded."""
-    loaded_s, values = (now(), {}) if fields is None else _as_loaded(row, database)
+    loaded, values = (_tables.moments(), {}) if fields is None else _as_loaded(row, database)
     for each in row._meta.concrete_fields:
         if each.attname in vars(row) and (fields is None or each.name in fields or each.attname in fields):
             values[each.attname] = vars(row)[each.attname]
-    row._state.crdtcache_loaded = loaded_s, tuple(values), tuple(values.values())
+    row._state.crdtcache_loaded = loaded, tuple(values), tuple(values.values())
 
 
-def _as_loaded(row: Any, database: str) -> tuple[float, dict[str, Any]]:
+def _as_loaded(row: Any, database: str) -> tuple[LoadMoments, dict[str, Any]]:
     """When the row of an object was loaded, and its values. Those that can change in place are left out."""
-    loaded_s, names, values = getattr(row._state, _LOADED, (0.0, (), ()))
-    known = {name: value for name, value in zip(names, values, strict=True) if not isinstance(value, list | dict)}
+    loaded, names, values = getattr(row._state, _LOADED, ({}, (), ()))
+    known = {name: value for name, value in zip(names, values, strict=True) if not isinstance(value, _MUTABLE)}
     is_same_row = all(known.get(key.attname) == getattr(row, key.attname) for key in row._meta.pk_fields)
-    return (loaded_s, known) if known and is_same_row and row._state.db == database else (0.0, {})
+    return (loaded, known) if known and is_same_row and row._state.db == database else ({}, {})
 
 
 def _with_values(row: Any, database: str, values: dict[str, Any]) -> Any:
@@ -149,11 +168,15 @@ def _with_values(row: Any, database: str, values: dict[str, Any]) -> Any:
     return other
 
 
-def _former_tags(tables: list[DeclaredTable], row: Any, database: str) -> dict[DeclaredTable, set[str]]:
-    """The tags that the row of an object has in the database, for the `tables` that know them."""
-    loaded_s, values = _as_loaded(row, database)
-    knowing = [table for table in tables if values and table.trusts(row.pk, loaded_s)]
-    return {table: table.tags_of(_with_values(row, database, values)) for table in knowing}
+def _former_tags(table: DeclaredTable, row: Any, database: str) -> set[str] | None:
+    """The tags with which an object was loaded. Call it before the write, because they may need a query."""
+    values = _as_loaded(row, database)[1]
+    return table.tags_of(_with_values(row, database, values)) if values else None
+
+
+def _if_trusted(table: DeclaredTable, row: Any, tags: StateTags) -> StateTags:
+    """The former `tags` of an object that was just written, unless its row has moved since the load."""
+    return tags if tags is not None and table.trusts(row.pk, row._state.crdtcache_loaded[0]) else None
 
 
 def _saving(save_table: Callable[..., bool]) -> Callable[..., bool]:
@@ -161,15 +184,15 @@ def _saving(save_table: Callable[..., bool]) -> Callable[..., bool]:
 
     @functools.wraps(save_table)
     def saving(row: Any, *args: Any, **kwargs: Any) -> bool:
-        tables = [table for table in _tables.declared if isinstance(row, table.model)]
+        tables = [table for table in _tables.tagged if isinstance(row, table.model)]
         if not tables:
             return save_table(row, *args, **kwargs)
         database, fields = args[4:6] or (kwargs["using"], kwargs["update_fields"])
-        former = _former_tags(tables, row, database)
+        former = {table: _former_tags(table, row, database) for table in tables}
         try:
-            with _of_one_object.set(lambda table, *_: table in tables):
+            with _of_one_object.set(lambda table, *_: table in former):
                 had_row = save_table(row, *args, **kwargs)
-            _note_save(tables, row, database, fields, former if had_row else None)
+            _note_save(former, row, database, fields, had_row=had_row)
         except BaseException:
             for table in tables:
                 table.note_write(transaction_of(connections[database]))
@@ -179,39 +202,40 @@ def _saving(save_table: Callable[..., bool]) -> Callable[..., bool]:
     return saving
 
 
-def _note_save(
-    tables: list[DeclaredTable], row: Any, database: str, fields: Any, former: dict[DeclaredTable, set[str]] | None
-) -> None:
-    """`fields` are the `update_fields`. `former` is None for a new row."""
+def _note_save(former: dict[DeclaredTable, StateTags], row: Any, database: str, fields: Any, *, had_row: bool) -> None:
+    """`fields` are the `update_fields`."""
     transaction = transaction_of(connections[database])
     saved = row
-    if fields and former:
+    if fields:
         _remember(row, database, fields)
         saved = _with_values(row, database, _as_loaded(row, database)[1])
-    for table in tables:
-        if former is None:
-            table.note_save(transaction, None, set(), table.tags_of(saved))
-        else:
-            table.note_save(transaction, row.pk, former.get(table), table.tags_of(saved) if table in former else None)
-    if not fields and any(table.tags for table in tables):
+    for table, tags in former.items():
+        old = _if_trusted(table, row, tags) if had_row else set()
+        table.note_save(transaction, row.pk if had_row else None, old, None if old is None else table.tags_of(saved))
+    if not fields:
         _remember(row, database, None)  # last, so that it counts as later than its own move
 
 
 def _deleting(delete: Callable[..., object]) -> Callable[..., object]:
     @functools.wraps(delete)
     def deleting(row: Any, using: str | None = None, *args: Any, **kwargs: Any) -> object:
-        tables = [table for table in _tables.declared if table.tags and isinstance(row, table.model)]
+        tables = [table for table in _tables.tagged if isinstance(row, table.model)]
         if not tables:
             return delete(row, using, *args, **kwargs)
         database = using or router.db_for_write(type(row), instance=row)
-        former, key = _former_tags(tables, row, database), row.pk
-        own = [row._meta.pk.get_db_prep_value(key, connections[database])] if former else []
+        former = {table: _former_tags(table, row, database) for table in tables}
+        is_loaded = None not in former.values()
+        own = [row._meta.pk.get_db_prep_value(row.pk, connections[database])] if is_loaded else None
+        root = (row._meta.concrete_model, *row._meta.all_parents)[-1]
+        last = f"DELETE FROM {connections[database].ops.quote_name(root._meta.db_table)} "  # noqa: S608 - it is only compared
 
         def handles(table: DeclaredTable, sql: str, parameters: Any) -> bool:
             """Take the delete of the row and of its links. A cascade to other rows has other parameters."""
             is_own = table in former and sql.startswith("DELETE") and sql.endswith(" IN (%s)") and [*parameters] == own
             if is_own:
-                table.note_save(transaction_of(connections[database]), key, former[table], set())
+                old = _if_trusted(table, row, former[table])
+                key = row.pk if sql.startswith(last) else None  # an earlier mark would look like a foreign move
+                table.note_save(transaction_of(connections[database]), key, old, set())
             return is_own
 
         with _of_one_object.set(handles):

@@ -11,29 +11,26 @@ The atomic blocks of Django's `TestCase` do not count. A test sees the cache beh
 import functools
 import importlib
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import Any, Final, SupportsIndex
 
-from crdtcache._private_parts import PrivatePart
 from crdtcache.loading.runs import inside
 from crdtcache.loading.transactions.sql import traits_of
 from crdtcache.loading.transactions.tracking import Transaction, finders, note_lock
+from crdtcache.process.import_hooks import imported, when_imported
 
 _NAME: Final = "_crdtcache_follower"
-_OF_A_TEST: Final = PrivatePart("Django", "_from_testcase", "a TestCase counts as a transaction, and caches less")
+_POSTGRESQL: Final = "django.db.backends.postgresql.base"
 _FAILED_IN_LIBPQ: Final = (3, 4)  # PQTRANS_INERROR, and PQTRANS_UNKNOWN of a lost connection
 
 wrappers: Final[list[Callable[..., object]]] = []
-"""Further execute wrappers for all connections. They also see `cursor.callproc`."""
+"""Further execute wrappers for all connections. They also see `cursor.callproc` and `cursor.copy`."""
 
 
 def _in_transaction(connection: Any) -> bool:
     if blocks := connection.atomic_blocks:
-        try:
-            return not blocks[-1]._from_testcase  # noqa: SLF001
-        except AttributeError:
-            _OF_A_TEST.report_missing()
-            return True
+        return not blocks[-1]._from_testcase  # noqa: SLF001
     return connection.connection is not None and not connection.autocommit
 
 
@@ -160,6 +157,26 @@ def _listen() -> None:
     importlib.import_module("django.db.backends.signals").connection_created.connect(_connected)
     cursor = importlib.import_module("django.db.backends.utils").CursorWrapper
     cursor.callproc = _as_statement(cursor.callproc)
+    # It is a property, because programs tell psycopg from other drivers by whether a cursor has this method.
+    cursor.copy = property(lambda each: functools.partial(_copying, each.db, each.cursor.copy))
+    when_imported(_POSTGRESQL, _follow_logged_copies)
+
+
+def _follow_logged_copies() -> None:
+    """With DEBUG, the cursor of psycopg has a `copy` of its own."""
+    cursor = imported(_POSTGRESQL).CursorDebugWrapper
+    if (copy := vars(cursor).get("copy")) is not None:
+        cursor.copy = property(lambda each: functools.partial(_copying, each.db, functools.partial(copy, each)))
+
+
+@contextmanager
+def _copying(connection: Any, copy: Callable[..., Any], statement: object, *args: Any, **kwargs: Any) -> Iterator[Any]:
+    """Wrap psycopg's `cursor.copy`, which passes no execute wrapper. The tracker sees its statement at its end."""
+    try:
+        with copy(statement, *args, **kwargs) as stream:
+            yield stream
+    finally:
+        _follower(connection)(lambda *_: None, statement, None, False, {"connection": connection})
 
 
 def _as_statement(callproc: Callable[..., object]) -> Callable[..., object]:

@@ -18,6 +18,7 @@ _LOCKING: Final = re.compile(
     r"|\b(?:GET_LOCK|PG_\w*ADVISORY_(?:XACT_)?LOCK\w*)\s*\(|\bSP_GETAPPLOCK\b",
     re.IGNORECASE,
 )
+_EXPORT: Final = re.compile(r"\bTO\s+STDOUT\b", re.IGNORECASE)
 _CALL: Final = re.compile(r"""\w\(|["`\]]\s*\(""")
 
 
@@ -30,6 +31,8 @@ def first_word(statement: str) -> str:
 def may_write(script: str) -> bool:
     """Whether one of the statements of `script` may write, apart from the functions that it calls."""
     word = first_word(script)
+    if word == "COPY" and _EXPORT.search(script):
+        return _WRITING.search(script) is not None
     if word != "WITH" and not (word in _READING and ";" in script):
         return word not in _READING
     words = set(map(first_word, _TEXT_OR_COMMENT.sub(" ", script).split(";")))

@@ -9,35 +9,38 @@ A declared table has two tags, and a result that has read it gets one of them:
 The save of one object invalidates the user's tags of its old and its new state instead of the second one. All are
 invalidated in their plain form, which reaches all tenants, because a table may be shared.
 
-Decision: the old state is the one that the object was loaded with. A query for it would slow each save by a third. It
-counts as unknown if it is older than `_TRUSTED_S`, or if this process may have given the row other tags since.
+Decision: the old state is the one that the object was loaded with. A query for it would slow each save by a third. So a
+process that may give a row other tags also invalidates a mark of that move, which no result has as a tag:
+
+    process A   loads the row in shop 1                                  saves: the mark has changed, so it ends all
+    process B                               moves it to shop 2, marks it
 """
 
 import functools
 import re
 import weakref
-from collections.abc import Callable, Collection, Hashable, Iterable
-from math import inf
+from collections.abc import Callable, Collection, Iterable
 from typing import Any, Final
 
 from crdtcache.cache.tags import PREFIX, tag_keys
+from crdtcache.core.order import Moment
 from crdtcache.errors import ArgumentTypeError, EncodeError
 from crdtcache.loading.keys.releases import OWN
 from crdtcache.loading.loader_api import LoaderApi
 from crdtcache.loading.runs import Run, conclusions, running
-from crdtcache.loading.transactions.sql import first_word, may_write
-from crdtcache.loading.transactions.tracking import Transaction, at_end, log
+from crdtcache.loading.transactions.sql import first_word, may_write, traits_of
+from crdtcache.loading.transactions.tracking import Transaction, log
 from crdtcache.process import request_scope
-from crdtcache.process.wait import now
 from crdtcache.values.registry import is_result
 
 type RowTags = Callable[[Any], Iterable[str]]
 #: The user's tags for one state of a row. They are empty if the row does not exist, and None if they are unknown.
 type StateTags = set[str] | None
+#: When an object was loaded, for the `id` of each declaration.
+type LoadMoments = dict[int, Moment]
 
-_ALL_ROWS: Final = object()
-_TRUSTED_S: Final = 5.0
-_MOST_MOVES: Final = 10_000
+_TABLE: Final = "__table__:"
+_TRUSTED_MS: Final = 5_000  # an older load may have missed a move, as one beyond a partition
 _LONGEST_REMEMBERED: Final = 20_000  # characters of a statement; a bulk insert may have millions
 _WORD: Final = re.compile(r"\w+")
 _ESCAPED_SPACE: Final = re.compile(r"\\[nrt]")  # the text of bytes, or of a composed query of psycopg, is its repr
@@ -46,6 +49,9 @@ _PLAIN_WRITE: Final = re.compile(
     r"""\s*(?:INSERT\s+INTO|DELETE\s+FROM|UPDATE)\s+([\w."`]++)\s*(?:\(|(?:SET|WHERE|VALUES|DEFAULT)\b|$)""",
     re.IGNORECASE,
 )
+
+committing: Final[weakref.WeakSet[Transaction]] = weakref.WeakSet()
+"""The transactions that make their last writes as a part of their commit. For those, its invalidation is enough."""
 
 #: The tables that each run has read, and each request outside of any run.
 _read_by: Final[weakref.WeakKeyDictionary[object, set[DeclaredTable]]] = weakref.WeakKeyDictionary()
@@ -61,10 +67,10 @@ class DeclaredTable:
             )
         self.model = model
         self.tags = tags
-        self._of_each_change = f"__table__:{name}"
-        self._of_bulk_changes = f"__table__:{name}:bulk"
-        #: When this process last gave other tags to a row, by its primary key or `_ALL_ROWS`.
-        self._moved_s: dict[Hashable, float] = {}
+        self._of_each_change = f"{_TABLE}{name}"
+        self._of_bulk_changes = f"{_TABLE}{name}:bulk"
+        #: The mark of a move of any row. That of one row also has its primary key.
+        self._moved = f"{_TABLE}{name}:moved"
         if _add_table_tags not in conclusions:
             conclusions.append(_add_table_tags)
 
@@ -105,46 +111,51 @@ class DeclaredTable:
         """The user's tags for an object. Raises `KeyTypeError` unless they are a list of texts."""
         return {key.removeprefix(PREFIX) for key in tag_keys(self.tags(row) if self.tags else [])}
 
-    def trusts(self, row: Hashable, loaded_s: float) -> bool:
-        """Whether the row with this primary key is taken to have the tags with which it was loaded at `loaded_s`."""
-        moved_s = max(self._moved_s.get(row, -inf), self._moved_s.get(_ALL_ROWS, -inf))
-        return self.tags is not None and loaded_s > max(moved_s, now() - _TRUSTED_S)
+    def trusts(self, row: object, loaded: LoadMoments) -> bool:
+        """Whether the row with this primary key has had no move since it was `loaded`.
 
-    def note_save(self, transaction: Transaction | None, row: Hashable, old: StateTags, new: StateTags) -> None:
+        Ask after the write. The database has then made it wait for each earlier one.
+        """
+        moment = loaded.get(id(self))
+        cache = self.cache()
+        if moment is None or cache is None or cache.now_ms() - moment.wall_ms > _TRUSTED_MS:
+            return False
+        marks = [PREFIX + self._moved, cache.converter.as_key(f"{PREFIX}{self._moved}:{row}")]
+        return not cache.changes.since(marks, moment, full_wait=False)
+
+    def note_save(self, transaction: Transaction | None, row: object, old: StateTags, new: StateTags) -> None:
         """Note the insert, update or delete of one object. Its primary key is `row`, which is None for an insert."""
-        if self.tags is not None and row is not None and (old is None or old != new):
-            self._note_move(transaction, row)
         if old is None or new is None:
-            self._invalidate(transaction, [self._of_bulk_changes])
+            tags = [self._of_bulk_changes]
         else:
-            prefix = self.tag_prefix() if old or new else None
-            self._invalidate(transaction, [] if prefix is None else [prefix + tag for tag in old | new])
+            prefix = self.tag_prefix()
+            tags = [] if prefix is None else [prefix + tag for tag in old | new]
+        if row is not None and (old is None or old != new):
+            tags.append(f"{self._moved}:{row}")
+        self._invalidate(transaction, [self._of_each_change, *tags])
 
     def note_write(self, transaction: Transaction | None) -> None:
         """Note a statement that may have changed any row."""
-        self.note_save(transaction, _ALL_ROWS, None, None)
+        tags = [self._of_bulk_changes, self._moved] if self.tags else []
+        self._invalidate(transaction, [self._of_each_change, *tags])
 
-    def _note_move(self, transaction: Transaction | None, row: Hashable) -> None:
-        if len(self._moved_s) >= _MOST_MOVES:
-            self._moved_s = {_ALL_ROWS: now()}
-        self._moved_s[row] = now()
-        if transaction is not None:  # a rollback moves it back, and other threads see it only from the commit on
-            at_end((transaction,), self, row, functools.partial(self._note_move, None, row))
-
-    def _invalidate(self, transaction: Transaction | None, narrow_tags: list[str]) -> None:
+    def _invalidate(self, transaction: Transaction | None, tags: list[str]) -> None:
         """Invalidate now and at the end of `transaction`, except the tags that it has invalidated already."""
         cache = self.cache()
         if cache is None:
             return
-        due = [self._of_each_change, *(narrow_tags if self.tags else ())]
         if transaction is not None:
-            keys = {tag: cache.converter.as_key(PREFIX + tag) for tag in due}
-            due = [tag for tag, key in keys.items() if (cache, key) not in transaction.changes]
-            for tag in due:
-                at_end((transaction,), cache, keys[tag], functools.partial(cache.invalidations.invalidate_tags, [tag]))
+            changes = {tag: (cache, cache.converter.as_key(PREFIX + tag)) for tag in tags}
+            tags = [tag for tag in tags if changes[tag] not in transaction.changes]
+            if not tags:
+                return
+            for tag in tags:
+                transaction.changes[changes[tag]] = bool, None  # one call repeats them all
+            transaction.changes[self, tags[-1]] = functools.partial(cache.invalidations.invalidate_tags, tags), None
+            if transaction in committing:
+                return
         try:
-            if due:
-                cache.invalidations.invalidate_tags(due)
+            cache.invalidations.invalidate_tags(tags)
         except Exception:  # noqa: BLE001 - the write may be committed, and its caller would repeat it after an error
             log.exception("the results that have read %s could not be invalidated", self.model.__name__)
 
@@ -154,12 +165,19 @@ class DeclaredTables:
 
     def __init__(self) -> None:
         self.declared: list[DeclaredTable] = []
+        #: Those of them that have `tags=`.
+        self.tagged: list[DeclaredTable] = []
         self._concerned = functools.lru_cache(maxsize=1_024)(self._find_concerned)
 
-    def add(self, table: DeclaredTable) -> None:
-        """Add a declaration."""
-        self.declared.append(table)
+    def declare(self, tables: list[DeclaredTable]) -> None:
+        """Replace the declarations."""
+        self.declared = tables
+        self.tagged = [table for table in tables if table.tags is not None]
         self.refresh()
+
+    def moments(self) -> LoadMoments:
+        """This moment, as that of a load."""
+        return {id(table): cache.changes.now() for table in self.tagged if (cache := table.cache()) is not None}
 
     def refresh(self, *_: object, **_details: object) -> None:
         """Ask the declarations for their tables again, because a new model may have added one."""
@@ -168,9 +186,10 @@ class DeclaredTables:
     def changed_by(self, sql: str) -> Collection[DeclaredTable]:
         """Note the tables that a statement reads, and return those that it may change."""
         is_loading = may_be_loading()
-        if not (is_loading or may_write(sql)):
+        is_remembered = len(sql) <= _LONGEST_REMEMBERED
+        if is_remembered and not (is_loading or traits_of(sql).may_write):
             return ()  # it may come between two models, and SQLAlchemy cannot name the tables until it has all
-        find = self._concerned if len(sql) <= _LONGEST_REMEMBERED else self._find_concerned
+        find = self._concerned if is_remembered else self._find_concerned
         read, changed = find(sql)
         if is_loading:
             for table in read:

@@ -1,14 +1,16 @@
 """What `invalidate_on_commit` ends and spares. The argument is "django" or "sqlalchemy"; a failed check raises."""
 
 import asyncio
+import gc
 import importlib
 import pickle
 import sys
+import weakref
 from contextlib import contextmanager, suppress
 
 import pytest
 
-from crdtcache import ArgumentTypeError, ConfigError, KeyTypeError
+from crdtcache import ArgumentTypeError, ConfigError, KeyTypeError, Node
 from crdtcache.loading.invalidations import Invalidations
 from crdtcache.loading.transactions import tables
 
@@ -68,14 +70,12 @@ def django_saves():
     with ending(1, 2, 3):
         pickle.loads(pickle.dumps(Product.objects.get(id=first.id))).save()
     with ending(1, 2, 3), pytest.MonkeyPatch.context() as patch:
-        patch.setattr(tables, "_TRUSTED_S", -1)
+        patch.setattr(tables, "_TRUSTED_MS", -1)
         Product.objects.get(id=first.id).save()
     for fields in None, ["shop"]:
         moved = Product.objects.get(id=second.id)
-        with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(tables.DeclaredTable, "_note_move", lambda *_: None)  # as in another process
-            Product.objects.filter(id=moved.id).update(shop_id=2)
-        with ending(2, 3):
+        Product.objects.filter(id=moved.id).update(shop_id=2)
+        with ending(*([2, 3] if fields is None else [1, 2, 3])):
             moved.refresh_from_db(fields=fields)
             moved.shop_id = 3
             moved.save()
@@ -301,6 +301,16 @@ def sqlalchemy_reads():
         shop.invalidate_on_commit(cache, shop.links)
     with pytest.raises(ArgumentTypeError, match="needs a node first"):
         shop.invalidate_on_commit(Product, cache)
+
+
+def sqlalchemy_ended_nodes():
+    node = Node()
+    shop.invalidate_on_commit(node, Product, tags=lambda row: [f"row:{row.id}"])
+    node = weakref.ref(node)
+    gc.collect()
+    assert node() is None
+    with ending(3), shop.orm.Session(shop.engine) as session, session.begin():
+        session.add(Product(shop_id=3))
 
 
 shop.create()

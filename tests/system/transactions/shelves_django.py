@@ -103,6 +103,12 @@ CALLS = [
 ]
 
 
+def hold():
+    """Load the first product, or add it to shop 1. Returns a call that saves it with other values."""
+    row = Product.objects.get_or_create(id=1, defaults={"shop_id": 1})[0]
+    return lambda **values: vars(row).update(values) or row.save(update_fields=[*values])
+
+
 class Writer:
     """Makes random changes. It keeps the objects that it has loaded, so that some are outdated when it saves them."""
 

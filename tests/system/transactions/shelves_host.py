@@ -13,6 +13,7 @@ from contextlib import suppress
 
 shop = importlib.import_module(f"tests.system.transactions.shelves_{sys.argv[1]}")
 pool, resting, readers = ThreadPoolExecutor(2), threading.Event(), []
+held = []
 
 
 class Undo(Exception):
@@ -52,6 +53,14 @@ def write(seed):
                     undo_sometimes(draw)
                 resting.wait(0.003)  # the readers still see the former rows
             undo_sometimes(draw)
+
+
+def hold():
+    held[:] = [shop.hold()]
+
+
+def save(name, number):
+    held[0](**{name: int(number)})
 
 
 def undo_sometimes(draw):

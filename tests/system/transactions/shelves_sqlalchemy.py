@@ -88,6 +88,13 @@ CALLS = [
 ]
 
 
+def hold():
+    session = orm.Session(engine, expire_on_commit=False)
+    session.add(row := session.get(Product, 1) or Product(id=1, shop_id=1))
+    session.commit()
+    return lambda **values: [setattr(row, *each) for each in values.items()] and session.commit()
+
+
 class Writer:
     """Makes random changes in one session, which may keep outdated objects."""
 
