@@ -13,6 +13,7 @@ from random import Random
 from tests.swarm import (
     bad_link,
     close_changes,
+    copies,
     events,
     false_evidence,
     filling,
@@ -50,11 +51,11 @@ _KEY_GC = {"max_bytes": 160_000}
 # These take fixed turns, so that any 16 seeds in a row have each place. The plans of one place take turns too.
 _ROUND = 16
 _TURNS = {
-    2: [events.bulk_job],
+    2: [events.bulk_job, copies.copies_under_faults],
     4: [events.full_disk, close_changes.close_writes],
     5: [following.following_hosts],
     6: [strains.large_values, strains.busy_views, strains.reloads],
-    9: [outages.slow_start],
+    9: [outages.slow_start, copies.copies_by_a_slow_clock],
     10: [events.join_from_a_copy, close_changes.close_invalidations],
     14: [outages.without_a_neighbour],
 }

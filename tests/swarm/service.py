@@ -111,6 +111,42 @@ def invoice(key, takes):
     return row
 
 
+@node.cached(ttl="1h", key="statement:{key}", ignore=["takes"])
+def statement(key, takes):
+    """It is two levels above the function that is invalidated."""
+    return invoice(key, takes)
+
+
+@node.cached(ttl="1h", key="inventory:{key}", ignore=["takes"])
+def inventory(key, takes):
+    row = stock(takes / 2, ["other", key])[key]
+    time.sleep(takes / 2)
+    return row
+
+
+@node.cached(ttl="1h", key="ainvoice:{key}", ignore=["takes"])
+async def ainvoice(key, takes):
+    row = await aprice(key, takes / 2)
+    await asyncio.sleep(takes / 2)
+    return row
+
+
+@node.cached(ttl="1h", key="receipt:{key}", ignore=["takes"])
+def receipt(key, takes):
+    """Its part is a plain key."""
+    row = node.get_or_set(f"filled:{key}", lambda: query(key, takes / 2))
+    time.sleep(takes / 2)
+    return row
+
+
+@node.cached(ttl="1h", key="menu:{key}", ignore=["takes"])
+def menu(key, takes):
+    """Its part is a key of Django's cache."""
+    row = cache.get_or_set(f"{key}:row", lambda: query(key, takes / 2))
+    time.sleep(takes / 2)
+    return row
+
+
 @node.invalidates("rate:{key}")
 def change_rate(key):
     return world.update(key)

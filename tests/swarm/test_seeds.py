@@ -55,6 +55,9 @@ HINTS = {
     "other-region-ends-lock": 80,
     "choked-link-unnoticed": 87,
     "key-gc-forgets-absent-host": 71,
+    "second-late-invalidation-unnoticed": 25,
+    "fill-survives-its-pattern": 18,
+    "session-is-a-fill": 77,
 }
 
 

@@ -13,6 +13,7 @@ from tests.swarm.entry_points.holding import Held
 WRITES = ("one", "region", "all")
 READS = ("one",)
 LOADERS = ("function", "tag", "namespace", "page", "page-tag")
+COPIES = ("fill", "fill-tag", "nested")
 
 
 async def _confirm(service):
@@ -64,7 +65,18 @@ async def log_out(service, user, everywhere):
         await service.sessions.alog_out(service.world.cookies[user])
 
 
+async def _fill(service, key, takes, tags):
+    if (row := await service.node.afetch(f"filled:{key}")) is None:
+        row = await service.aquery(key, takes)
+        await service.node.aset(f"filled:{key}", row, "1h", tags=tags)
+    return tuple(row)
+
+
 async def load(service, key, loader, takes):
+    if loader.startswith("fill"):
+        return await _fill(service, key, takes, [f"row:{key}"] if loader == "fill-tag" else ())
+    if loader == "nested":
+        return await service.ainvoice(key, takes)
     if loader.startswith("page"):
         page = await web.afetch(service.apps.fastapi, f"/{loader}/{key}?takes={takes}")
         return tuple(json.loads(page.text))
@@ -79,6 +91,8 @@ async def change(service, key, loader):
         await service.prices.aclear()
     elif loader.endswith("tag"):
         await service.node.ainvalidate_tags(f"row:{key}")
+    elif loader == "fill":
+        await service.node.adelete(f"filled:{key}")
     else:
         await service.node.adelete(service.aprice.key(key, 0))
     await _confirm(service)

@@ -16,6 +16,7 @@ from tests.swarm.plan import PARTITION_TTL
 
 WRITES = READS = ("one", "many")
 LOADERS = ("function", "get_or_set")
+COPIES = ("fill", "fill-pattern", "pattern", "nested-pattern")  # `delete_pattern` ends all but the first
 
 
 def configured(set_up):
@@ -104,7 +105,15 @@ def log_out(service, user, everywhere):
 def load(service, key, loader, takes):
     if loader == "function":
         return service.price(key, takes)
-    return cache.get_or_set(key, lambda: service.query(key, takes))
+    if loader == "nested-pattern":
+        return service.menu(key, takes)
+    name = f"{key}:row" if loader.endswith("pattern") else key
+    if not loader.startswith("fill"):
+        return cache.get_or_set(name, lambda: service.query(key, takes))
+    if (row := cache.get(name)) is None:
+        row = service.query(key, takes)
+        cache.set(name, row)
+    return row
 
 
 def change(service, key, loader):
@@ -112,6 +121,8 @@ def change(service, key, loader):
     if loader == "function":
         service.price.invalidate(key, 0)
         service.node.wait_replicated(to=service.world.set_up.wait_for, timeout=1, skip_stalled=True)
+    elif loader.endswith("pattern"):
+        cache.delete_pattern(f"{key}:r*")
     else:
         cache.delete(key)
     return revision

@@ -38,6 +38,7 @@ LOADERS = (
     "fill",
     "nested",
 )
+COPIES = ("fill", "fill-many", "fill-tag", "page-tag", "nested", "nested-twice", "nested-batch", "nested-key")
 _OTHER_ROW = "other"
 
 
@@ -160,12 +161,20 @@ def log_out(service, user, everywhere):
         service.sessions.log_out(service.world.cookies[user])
 
 
-def _fill(service, key, takes):
+def _fill(service, key, takes, tags=()):
     """`get`, a query and `set`. Without the middleware, the handler stands for a task of Celery."""
     with nullcontext() if not noted_misses or noted_misses.current() is not None else closing(_Task()):
         if (row := service.node.fetch(f"filled:{key}")) is None:
             row = service.query(key, takes)
-            service.node.set(f"filled:{key}", row, "1h")
+            service.node.set(f"filled:{key}", row, "1h", tags=tags)
+    return tuple(row)
+
+
+def _fill_many(service, key, takes):
+    names = [f"filled:{_OTHER_ROW}", f"filled:{key}"]
+    if (row := service.node.get_many(names).get(f"filled:{key}")) is None:
+        row = service.query(key, takes)
+        service.node.set_many(dict.fromkeys(names, row), "1h")
     return tuple(row)
 
 
@@ -185,6 +194,10 @@ def load(service, key, loader, takes):
         return service.prices.get_or_set(key, lambda: service.query(key, takes))
     if loader == "fill":
         return _fill(service, key, takes)
+    if loader == "fill-many":
+        return _fill_many(service, key, takes)
+    if loader == "fill-tag":
+        return _fill(service, key, takes, [f"row:{key}"])
     if loader == "given-tag":
         return service.node.get_or_set(f"given:{key}", lambda: service.query(key, takes), tags=[f"row:{key}"])
     if loader.startswith("batch"):
@@ -200,6 +213,9 @@ def load(service, key, loader, takes):
         "regional": service.profile,
         "cleared": service.tariff,
         "nested": service.invoice,
+        "nested-twice": service.statement,
+        "nested-batch": service.inventory,
+        "nested-key": service.receipt,
         **{f"release-{number}": each for number, each in enumerate(service.releases)},
     }
     return functions[loader](key, takes)
@@ -222,12 +238,14 @@ def _invalidate(service, key, loader):
         service.prices.clear()
     elif loader.endswith("tag"):
         service.node.invalidate_tags("unused", f"row:{key}")
-    elif loader == "batch":
+    elif loader in ("batch", "nested-batch"):
         service.stock.invalidate(0, [_OTHER_ROW, key])
     elif loader == "regional":
         service.profile.invalidate(key, 0)
-    elif loader == "fill":
+    elif loader in ("fill", "nested-key"):
         service.node.delete(f"filled:{key}")
+    elif loader == "fill-many":
+        service.node.delete_many([f"filled:{_OTHER_ROW}", f"filled:{key}"])
     elif loader == "cleared":
         service.tariff.cache_clear()
     elif loader.startswith("release"):

@@ -9,12 +9,14 @@ from functools import partial
 from itertools import product
 from time import sleep
 
+from tests.swarm import web
 from tests.swarm.tours import regions
 from tests.swarm.tours.guide import SPREAD_S, in_each_worker, node
 from tests.swarm.tours.needs import after
 from tests.swarm.tours.pages import Page
 
 _WORK_S = 0.6
+_LOG_IN_S = 3  # a new tag loses to any clear of the last second
 _SAVE_S = 0.08  # a slow save stores nothing
 _RECHECKED_S = 1.3  # a second after a save, its key is checked again
 
@@ -154,3 +156,31 @@ def _overtaken(rival, lead_s, tour):
 def the_save_that_commits_last_is_not_hidden_by_a_call_that_overlaps_it(tour):
     cases = product([_save, _invalidate_and_load, _refresh], [0.02, 0.06])
     tour.side_by_side(*(partial(_overtaken, *case) for case in cases))
+
+
+# ---- a session is stored after its miss ---------------------------------------------------------------------------
+
+
+@after(regions.a_lock_outlasts_that_of_another_region)
+def a_log_in_after_a_miss_outlasts_an_earlier_clear(tour):
+    """A fill would count as made at its miss, so a clear from beyond a partition would end it at the heal."""
+    key = f"session:{tour.key}"
+
+    def log_in(service):
+        sessions = service.flask_cache().cache
+        sessions.get(key)
+        sleep(_LOG_IN_S)
+        sessions.set(key, {"user": 42}, 3600)
+
+    def in_a_request(service):
+        web.serve(service.apps.flask, "POST", partial(log_in, service))
+
+    abroad = tour.worker_on("us-1")
+    tour.fault("cut", "us", _LOG_IN_S + 1)
+    logging_in = tour.meanwhile(tour.here.task, in_a_request)
+    sleep(SPREAD_S)
+    abroad.task(node.clear())
+    logging_in.result()
+    tour.recover()
+    for worker in tour.here, abroad:
+        tour.expect(worker.task(lambda service: service.flask_cache().cache.get(key)), {"user": 42})

@@ -69,6 +69,10 @@ def _is_a_save(call):
     return call.name == "change" and call.args[1:] == ("written",)
 
 
+def _is_a_fill(call):
+    return any(loader.startswith("fill") for loader in call.args[1:2])
+
+
 def _is_confirmed(change, read, sources, promises):
     """Whether `read` began after its host, and the one that its row is from, had confirmed `change`.
 
@@ -85,7 +89,7 @@ def _once_it_has_spread(change, read, calls, promises):
     if change.name == "change" and _awaits_a_recheck(read, change, calls):
         return
     holds = read.result[0] >= change.result
-    is_its_own = read.args[1:2] == ("fill",) or joins_a_run(read, calls)  # a worker serves these without a lease
+    is_its_own = _is_a_fill(read) or joins_a_run(read, calls)  # a worker serves these without a lease
     if promises.must_see(read, change):
         yield Check(_RULES[change.name], holds, (change, read))
     elif promises.must_see_or_miss(read, change) and not is_its_own:
