@@ -149,14 +149,18 @@ def test_a_pattern_ends_the_earlier_values_of_a_host_that_was_cut_off():
         cluster.cut(0, 1)
         there.get_or_set("menu:loaded", lambda: "old")
         there.set_many({"menu:set": "old", "other": "kept"})
+        assert there.add("menu:added", "old")  # as by Django's `get_or_set`
         cluster.advance(0.01)
         delete_pattern(here, "menu*")
         cluster.advance(0.01)
         there["menu:later"] = "kept"
-        assert there.add("menu:added", "kept")
+        assert there.add("menu:code", "kept", ttl=60, confirm="region")
         cluster.heal()
         assert cluster.converged()
-        assert dict(here) == dict(there) == dict.fromkeys(["other", "menu:later", "menu:added"], "kept")
+        assert dict(here) == dict(there) == dict.fromkeys(["other", "menu:later", "menu:code"], "kept")
+        assert there.add("menu:added", "new")
+        assert cluster.converged()
+        assert here["menu:added"] == "new"
 
 
 @pytest.mark.parametrize("patterns", [1, 100])
