@@ -188,6 +188,29 @@ def test_djangos_delete_pattern_beats_a_running_load_and_fill():
     )
 
 
+def test_a_change_during_the_election_of_get_or_set_keeps_its_value_out_of_a_result():
+    script(
+        SITE
+        + """
+        backend = type(cache._connections["default"])
+        add = backend._add
+
+        def add_beside_a_change(*arguments, **options):
+            has_won = yield from add(*arguments, **options)
+            elsewhere(change)
+            return has_won
+
+        for name, change in ("a", lambda: cache.delete("a")), ("b", lambda: cache.set("b", "new")):
+            rows = ["new", "old"]
+            menu = cache.node.cached(ttl="1h", key=f"menu:{name}")(lambda: cache.get_or_set(name, rows.pop))
+            backend._add = add_beside_a_change
+            assert menu() == "old"
+            backend._add = add
+            assert menu() == "new"
+    """
+    )
+
+
 def test_flask(alone):
     cache = flask(alone)[1]
     with request():
