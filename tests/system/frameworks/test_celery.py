@@ -9,7 +9,8 @@ from tests.ports import free_port
 from tests.system.frameworks.stage import TOP, Host
 
 WORKER = ("celery", "-A", "tests.system.frameworks.app_celery", "worker", "-c", "2", "-l", "error", "--without-mingle")
-AS_ROOT = "error,ignore:You're running the worker with superuser"  # as some machines that run tests do
+# Some machines run tests as root. And Celery's pool replaces a child from a thread of its own.
+AS_ROOT = "error,ignore:You're running the worker with superuser,ignore::DeprecationWarning:billiard.popen_fork"
 
 ASK = """
 import json
