@@ -23,6 +23,8 @@ from tests.pages import TOP, examples
 from tests.ports import free_port
 
 PACKAGES = ("keystone==30.0.0", "openstack-placement==16.0.0", "keystonemiddleware==14.0.0")
+# Keystone's pysaml2 asks for releases of these that cannot be imported on Python 3.15.
+FOR_THIS_PYTHON = ("xmlschema==4.3.2", "elementpath==5.1.4")
 PAGE = "docs/frameworks.md"
 LIMIT_S = 240
 ONE_WAY_S = 0.04
@@ -33,8 +35,9 @@ def install(venv: Path) -> None:
     subprocess.run([sys.executable, "-m", "venv", "--without-pip", venv], check=True)
     [packages] = venv.glob("lib/*/site-packages")
     (packages / "outer.pth").write_text(f"import site; site.addsitedir({sysconfig.get_path('purelib')!r})\n")
-    command = [venv / "bin/python", "-m", "pip", "install", "-q", "--no-compile", *PACKAGES]
-    subprocess.run(command, check=True, timeout=4 * LIMIT_S)
+    command = [venv / "bin/python", "-m", "pip", "install", "-q", "--no-compile"]
+    subprocess.run([*command, *PACKAGES], check=True, timeout=4 * LIMIT_S)
+    subprocess.run([*command, "--no-deps", *FOR_THIS_PYTHON], check=True, timeout=LIMIT_S)
 
 
 class Ocean:
