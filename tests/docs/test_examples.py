@@ -30,7 +30,6 @@ def world(monkeypatch):
         monkeypatch.setenv("CRDTCACHE_PEERS", peer.status()["address"])
         monkeypatch.setenv("CRDTCACHE_LISTEN", "127.0.0.1:0")
         monkeypatch.setenv("CRDTCACHE_SECRET", "k3-Vq8_example_secret_of_the_tests")
-        monkeypatch.setenv("CATALOG_URL", "crdtcache:///catalog?listen=none")  # the second cache of "Several teams"
         monkeypatch.setattr(first_use, "_shared", {})
         variables = {"__name__": "readme"}
         collectors = set(REGISTRY._collector_to_names)

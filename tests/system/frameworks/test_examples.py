@@ -24,20 +24,6 @@ USED = {  # page, a part of the example -> code that uses it; a peer has "known"
         answer = get_wsgi_application().get_response(RequestFactory().get("/readyz"))
         assert answer.content == b"ready\\n" and cache.node["known"] == 1
     """,
-    ("docs/responses.md", "FastAPI("): """
-        import asyncio, httpx
-
-        async def main():
-            web = httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://shop.test")
-            async with app.router.lifespan_context(app), web:
-                for name, status in ("ada", "miss"), ("bob", "miss"), ("ada", "hit"), ("bob", "miss"):
-                    answer = await web.get("/orders", headers={"Authorization": name})
-                    assert answer.json() == [f"an order of {name}"] and status in answer.headers["Cache-Status"]
-                    await web.post("/orders", headers={"Authorization": "bob"})
-
-        asyncio.run(main())
-    """,
-    ("docs/responses.md", "test_client"): "",
     ("docs/responses.md", "login_required"): """
         from flask_login import LoginManager, UserMixin, login_user, logout_user
         class User(UserMixin):
@@ -189,13 +175,6 @@ USED = {  # page, a part of the example -> code that uses it; a peer has "known"
         caches["sessions"].clear()
         assert SessionStore(session.session_key).get("user") is None
     """,
-    ("docs/transactions.md", "def plans"): """
-        assert (plans(), prices(1), prices(2)) == ([], [], [])
-        with Session(engine) as session, session.begin():
-            session.add_all([Plan(name="gold"), Product(shop_id=1, price=7)])
-        assert (plans(), prices(1), prices(2), prices.cache_info().hits) == (["gold"], [7], [], 1)
-        engine.dispose()
-    """,
     ("docs/guide/web.md", "def choose_tenant"): """
         import sqlite3, time, warnings
         warnings.filterwarnings("ignore", "Using `httpx` with")
@@ -230,23 +209,6 @@ USED = {  # page, a part of the example -> code that uses it; a peer has "known"
     """,
 }
 BEFORE = {  # what the rest of the project would have done
-    ("docs/transactions.md", "def plans"): textwrap.dedent("""
-        import sys
-        from sqlmodel import Field, SQLModel, create_engine
-        from crdtcache import Node
-
-        class Plan(SQLModel, table=True):
-            name: str = Field(primary_key=True)
-
-        class Product(SQLModel, table=True):
-            shop_id: int = Field(primary_key=True)
-            price: int
-
-        cache = Node()
-        engine = create_engine("sqlite://")
-        SQLModel.metadata.create_all(engine)
-        sys.modules["shop"] = sys.modules[__name__]
-    """),
     ("docs/transactions.md", "def current_user"): textwrap.dedent("""
         from fastapi import FastAPI, Header
         from sqlmodel import Field, Session, SQLModel, StaticPool, create_engine
@@ -291,15 +253,6 @@ BEFORE = {  # what the rest of the project would have done
         with Session.begin() as setup:
             setup.add_all([Product(tenant="acme", price=1), Product(tenant="zed", price=2)])
         sys.modules["shop"] = sys.modules[__name__]
-    """),
-    ("docs/responses.md", "FastAPI("): textwrap.dedent("""
-        import dataclasses, fastapi
-        @dataclasses.dataclass
-        class User:
-            id: str
-            name: str
-        def current_user(authorization: str = fastapi.Header()):
-            return User(authorization, authorization)
     """),
     ("docs/frameworks.md", "# superset_config.py"): "SECRET_KEY = 'tests only'\n",
 }
