@@ -2,6 +2,7 @@
 
 from collections import Counter
 from dataclasses import replace
+from statistics import median
 
 import pytest
 
@@ -15,7 +16,7 @@ from crdtcache.tuning import Tuning
 from sim.engine.manual import FAST, HOUR_MS, World
 
 QUIET = replace(FAST, compare_ms=HOUR_MS, compare_remote_ms=HOUR_MS)
-LARGE = bytes(range(256)) * 80  # 20 parts
+LARGE = bytes(range(256)) * 80  # 5 parts within a region, and 20 between regions
 OTHER = LARGE[::-1]
 
 
@@ -148,6 +149,44 @@ def test_small_writes_go_first() -> None:
     assert [type(frame[0]) for frame in frames] == [Part, Delta]
 
 
+def delays_beside_large_values(bytes_per_ms: int) -> list[int]:
+    """The ms that each small write takes over a link of this rate, which large values keep busy."""
+    world = World("ab", tuning=Tuning())
+    world.link_all()
+    world.run(100)
+    for number in range(4):
+        world.put("a", f"large:{number}", bytes(max(300_000, 200 * bytes_per_ms)))  # no page, which is pushed
+    on_the_wire = world.pipes["a", "b"].frames
+    written: dict[int, int] = {}
+    delays = []
+    carried = 0  # bytes of the first frame on the wire
+    for ms in range(600):
+        world.step(1)
+        if ms % 3 == 0:
+            world.put("a", ms, "small")
+            written[ms] = ms
+        while world.pump("a", "b"):
+            pass
+        carried = carried + bytes_per_ms if on_the_wire else 0
+        while on_the_wire and len(on_the_wire[0]) <= carried:
+            carried -= len(on_the_wire[0])
+            world.deliver("a", "b")
+        world.carry(("b", "a"))
+        delays += [ms - written.pop(key) for key in [*written] if world.get("b", key)]
+    assert any(visible(world, "b", f"large:{number}") for number in range(4))
+    assert not all(visible(world, "b", f"large:{number}") for number in range(4))
+    assert len(delays) > 190
+    return delays
+
+
+@pytest.mark.parametrize(("mbit_per_s", "median_ms", "longest_ms"), [(10, 11, 25), (30, 2, 10), (300, 1, 10)])
+def test_chunks_on_a_slow_link_hardly_delay_small_writes(mbit_per_s: int, median_ms: int, longest_ms: int) -> None:
+    """One chunk of the largest size would take 105 ms at 10 Mbit/s, and 35 ms at 30."""
+    delays = delays_beside_large_values(125 * mbit_per_s)
+    assert median(delays) <= median_ms
+    assert max(delays) <= longest_ms
+
+
 def test_it_crosses_once_to_each_region() -> None:
     world = World("", tuning=QUIET)
     for name in "abcdef":
@@ -160,14 +199,14 @@ def test_it_crosses_once_to_each_region() -> None:
     assert [visible(world, name) for name in "abcdef"] == [LARGE] * 6
     across = [(pair, parts) for pair, parts in count.items() if parts and (pair[0] in "abc") != (pair[1] in "abc")]
     assert len(across) == 1
-    assert [parts for parts in count.values() if parts] == [20] * 5  # no part is sent twice
+    assert sorted(parts for parts in count.values() if parts) == [5, 5, 5, 5, 20]  # no part is sent twice
 
 
 def test_after_a_lost_link_only_the_rest_is_sent() -> None:
     world = linked()
     count = parts_between(world)
     world.put("a", "page", LARGE)
-    for before_the_cut in (8, 14):
+    for before_the_cut in (2, 4):
         while count["a", "b"] < before_the_cut:
             for source, target in ("ab", "ba"):
                 world.pump(source, target)
@@ -178,7 +217,7 @@ def test_after_a_lost_link_only_the_rest_is_sent() -> None:
         world.link("a", "b")
     world.run(200)
     assert visible(world, "b") == LARGE
-    assert count["a", "b"] == 20
+    assert count["a", "b"] == 5
 
 
 def test_another_member_takes_over_if_the_writer_ends() -> None:
