@@ -38,7 +38,7 @@ understood by the neighbouring release, and a file by every later one.
 import struct
 from array import array
 from bisect import bisect_right
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import accumulate, compress, islice, repeat
 from operator import is_
 from typing import Any, Final, NamedTuple
@@ -57,6 +57,7 @@ FORMAT: Final = 1
 """The version of the disk format. It is the `user_version` of `cache.db`, and independent of the wire version."""
 
 _STORED, _FORGOTTEN = 8, 15
+_NO_COLUMNS: Final = (), None, b"", None, None, None, None, ()
 _SIZED = (str, bytes)
 _PORTION_BYTES = 1_000_000  # a portion is also limited in bytes, or one of large values could take gigabytes
 
@@ -79,43 +80,40 @@ class Row(NamedTuple):
         return [*self.stored.pairs(), *((key, None) for key in self.forgotten)]
 
 
-def encode_changes(changes: Sequence[Change], in_memory: Collection[Key] = ()) -> bytes:
-    """The row for `changes`. `in_memory` has the keys whose ghosts stand for values in memory."""
-    keys = [key for key, entry in changes if entry is not None]
-    entries = [entry for _, entry in changes if entry is not None]
-    forgotten = [key for key, entry in changes if entry is None]
-    indexes = (
-        [index for index, key in enumerate(keys) if key_region(key) is not None] if tuple in map(type, keys) else []
-    )
-    regional = (indexes, _columns([entries[index] for index in indexes])) if indexes else None
-    for index in indexes:
-        entries[index] = exported(keys[index], entries[index], region="")
-    more: list[object] = [regional] if regional or in_memory else []
-    if in_memory:
-        more.append(bytes(map(in_memory.__contains__, keys)))
-    row: bytes = msgpack.packb((0, (_STORED, 0, 0, keys, _columns(entries), *more), (_FORGOTTEN, 0, forgotten)))
-    return row
+def encode_changes(changes: Sequence[Change]) -> bytes:
+    """The row for `changes`."""
+    return encode_row(*split(changes))
 
 
-def encode_ghosts(in_memory: EntryColumns, forgotten: Sequence[Key]) -> bytes:
-    """As `encode_changes` for the ghosts of these values, of which none is a number, large or regional."""
-    count = len(in_memory.keys)
-    ghosts = _encode_columns(in_memory._replace(states=[GHOST] * count, values=[None] * count))
-    stored = (_STORED, 0, 0, in_memory.keys, ghosts, None, b"\1" * count)
-    row: bytes = msgpack.packb((0, stored, (_FORGOTTEN, 0, forgotten)))
+def split(changes: Sequence[Change]) -> tuple[EntryColumns, list[Key]]:
+    """The stored entries among `changes`, and the forgotten keys."""
+    stored = [(key, entry) for key, entry in changes if entry is not None]
+    return EntryColumns.of(stored), [key for key, entry in changes if entry is None]
+
+
+def encode_row(stored: EntryColumns, forgotten: Sequence[Key], in_memory: bytes = b"") -> bytes:
+    """The row for these changes. `in_memory` is empty, or has a 1 for each ghost that stands for a value in memory."""
+    keys = stored.keys
+    regional = None
+    if tuple in map(type, keys) and (indexes := [at for at, key in enumerate(keys) if key_region(key) is not None]):
+        pairs = stored.pairs()
+        regional = indexes, _columns(EntryColumns.of([pairs[index] for index in indexes]))
+        stored = EntryColumns.of([(key, exported(key, entry, region="")) for key, entry in pairs])
+    more = (regional, in_memory) if in_memory else (regional,) if regional else ()
+    row: bytes = msgpack.packb((0, (_STORED, 0, 0, keys, _columns(stored), *more), (_FORGOTTEN, 0, forgotten)))
     return row
 
 
 def encode_used(used: Sequence[Key], unused: Sequence[Key]) -> bytes:
     """Encode a row that saves the LRU order for the next start. Both lists have the most recent key last."""
     more = (None, None, unused) if unused else ()
-    row: bytes = msgpack.packb((0, (_STORED, 0, 0, (), _columns([]), *more), (_FORGOTTEN, 0, (), used)))
+    row: bytes = msgpack.packb((0, (_STORED, 0, 0, (), _NO_COLUMNS, *more), (_FORGOTTEN, 0, (), used)))
     return row
 
 
 def encode_horizon(piece: Piece) -> bytes:
     """Encode a row that saves a piece of the horizon, so that old writes are still refused after a restart."""
-    row: bytes = msgpack.packb((0, (_STORED, 0, 0, (), _columns([])), (_FORGOTTEN, 0, (), (), tuple(piece))))
+    row: bytes = msgpack.packb((0, (_STORED, 0, 0, (), _NO_COLUMNS), (_FORGOTTEN, 0, (), (), tuple(piece))))
     return row
 
 
@@ -161,13 +159,9 @@ def _piece(items: Sequence[Any]) -> Piece:
     return Piece(size, base, *[array("Q", each) for each in lists])
 
 
-def _columns(entries: list[Entry]) -> list[object]:
-    if not entries:
-        return [(), None, b"", None, None, None, None, ()]
-    return _encode_columns(EntryColumns((), *zip(*entries, strict=True)))
-
-
-def _encode_columns(entries: EntryColumns) -> list[object]:
+def _columns(entries: EntryColumns) -> Sequence[object]:
+    if not entries.keys:
+        return _NO_COLUMNS
     _, stamps, origins, touches, touchers, expiries, as_ofs, states, values = entries
     places = {origin: place for place, origin in enumerate(dict.fromkeys(origins))}
     writers = map(places.__getitem__, origins)

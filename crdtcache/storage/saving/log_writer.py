@@ -23,10 +23,11 @@ from crdtcache.storage.change_log.disk_format import (
     Change,
     encode_accounted,
     encode_changes,
-    encode_ghosts,
     encode_horizon,
+    encode_row,
     ghost_of,
     portions,
+    split,
 )
 from crdtcache.storage.evicted_values import EvictedValues
 from crdtcache.storage.saving.commits import Commits
@@ -243,20 +244,24 @@ class LogWriter:
         Pins and sessions stay in the row, so that a restart brings all of them back to memory.
         """
         inline_bytes = self._replica.tuning.inline_bytes
-        stored = [(key, entry) for key, entry in changes if entry is not None]
-        if stored and _are_plain(columns := EntryColumns.of(stored), inline_bytes):
-            self._keeper.write(stored)
-            return encode_ghosts(columns, [key for key, entry in changes if entry is None])
-        values = self._keeper.values
+        stored, forgotten = split(changes)
+        count = len(stored.keys)
+        if LIVE not in stored.states:
+            return encode_row(stored, forgotten)
+        pairs = [(key, entry) for key, entry in changes if entry is not None]
+        if _are_plain(stored, inline_bytes):
+            self._keeper.write(pairs)
+            return encode_row(stored._replace(states=[GHOST] * count, values=[None] * count), forgotten, b"\1" * count)
         apart = {
             key: entry
-            for key, entry in changes
-            if entry is not None and entry[STATE] == LIVE and not (is_pinned(entry) or is_session(entry))
-            if wire_size(entry[VALUE]) > _INLINE_BYTES or values.has(key, entry)
+            for key, entry in pairs
+            if entry[STATE] == LIVE and not (is_pinned(entry) or is_session(entry))
+            if wire_size(entry[VALUE]) > _INLINE_BYTES or self._keeper.values.has(key, entry)
         }
         self._keeper.write(apart.items())
-        ghosts = {key: ghost_of(entry, inline_bytes) for key, entry in apart.items()}
-        return encode_changes([(key, ghosts.get(key, entry)) for key, entry in changes], apart)
+        ghosts = [(key, ghost_of(entry, inline_bytes) if key in apart else entry) for key, entry in pairs]
+        in_memory = bytes(map(apart.__contains__, stored.keys)) if apart else b""
+        return encode_row(EntryColumns.of(ghosts), forgotten, in_memory)
 
 
 def _are_plain(entries: EntryColumns, inline_bytes: int) -> bool:
