@@ -3,6 +3,7 @@
 A framework gets its own backend for Redis. The ports of crdtcache are both compared with a Redis server.
 """
 
+from contextvars import ContextVar
 from http.client import HTTPConnection
 from types import SimpleNamespace
 from typing import NamedTuple
@@ -20,6 +21,7 @@ from django.http import HttpResponse
 from django.test import RequestFactory
 from django.views.decorators.cache import cache_page
 
+import crdtcache
 from crdtcache.contrib.limits import CrdtStorage
 from crdtcache.contrib.sessions import Sessions
 from tests.bench import production_workers
@@ -28,6 +30,7 @@ from tests.bench.calls.by_hand import TTL_S
 
 ROW = {"sku": 4_711, "title": "A product", "sizes": ["S", "M"], "about": "Soft, and easy to wash. " * 8}
 _SECRET_KEY = "the key of a site that serves only a benchmark on loopback"
+_tenant = ContextVar("tenant", default="acme")
 
 
 class Side(NamedTuple):
@@ -46,20 +49,46 @@ def async_node(side):
     return production_workers.node() if side.is_ours else by_hand.AsyncCache(side.url)
 
 
-def functions(side):
-    cache = node(side)
-
+def _functions_on(cache, prefix=""):
     def row(name):
         return {**ROW, "sku": name}
 
     def rows(name):
         return dict.fromkeys(name, ROW)
 
+    tags = [prefix + "shop:{name}"]
     return SimpleNamespace(
-        row=cache.cached(key="row:{name}", ttl=TTL_S)(row),
-        tagged_row=cache.cached(key="tagged-row:{name}", ttl=TTL_S, tags=["shop:{name}"])(row),
-        rows=cache.cached_many(key="rows:{name}", ttl=TTL_S)(rows),
-        tagged_rows=cache.cached_many(key="tagged-rows:{name}", ttl=TTL_S, tags=["shop:{name}"])(rows),
+        row=cache.cached(key=prefix + "row:{name}", ttl=TTL_S)(row),
+        tagged_row=cache.cached(key=prefix + "tagged-row:{name}", ttl=TTL_S, tags=tags)(row),
+        rows=cache.cached_many(key=prefix + "rows:{name}", ttl=TTL_S)(rows),
+        tagged_rows=cache.cached_many(key=prefix + "tagged-rows:{name}", ttl=TTL_S, tags=tags)(rows),
+        invalidate_shop=lambda name: cache.invalidate_tags(f"{prefix}shop:{name}"),
+    )
+
+
+def functions(side):
+    return _functions_on(node(side))
+
+
+def functions_of_a_tenant(side):
+    """On Redis, the tenant is written into each key and tag."""
+    if not side.is_ours:
+        return _functions_on(node(side), prefix=f"{_tenant.get()}:")
+    return _functions_on(crdtcache.connect(ttl="1h", tenant=_tenant.get))
+
+
+def runs_with_reads(side):
+    """Cached functions that read cached rows. On Redis, no change of a row ends their results."""
+    cache = node(side)
+    parts = _functions_on(cache, prefix="part-")
+    ids = [str(number) for number in range(1_000)]
+
+    def cached(key, read):
+        return cache.cached(key=key + ":{name}", ttl=TTL_S)(lambda name: [name, len(read())])
+
+    return SimpleNamespace(
+        of_calls=cached("of-calls", lambda: [parts.row(each) for each in ids[:100]]),
+        of_batch=cached("of-batch", lambda: parts.rows(ids)),
     )
 
 

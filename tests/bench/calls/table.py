@@ -114,6 +114,7 @@ _NODE = {
     "`touch`": Call(500, lambda cache, name: cache.touch(name, 2 * TTL_S), _set, finds=True),
     "`pop`": Call(500, lambda cache, name: cache.pop(name), _set, finds=True),
     "`incr`": Call(3_000, lambda cache, _: cache.incr("visits")),
+    "`incr` of a new counter": Call(500, lambda cache, name: cache.incr(name)),
     "`add` (waits)": Call(300, lambda cache, name: cache.add(name, ROW, TTL_S), finds=True),
     "`lock` (waits)": Call(200, _hold),
 }
@@ -136,6 +137,18 @@ _FUNCTIONS = {
     "`invalidate` of 1,000": Call(
         4, lambda site, name: site.rows.invalidate(_ids(name)), lambda site, name: site.rows(_ids(name))
     ),
+}
+_TENANTS = {
+    **{name: _FUNCTIONS[name] for name in ("a hit", "a miss", "a miss with a new tag", "`invalidate`", "1,000 hits")},
+    "`invalidate_tags`": Call(
+        1_000, lambda site, name: site.invalidate_shop(name), lambda site, name: site.tagged_row(name)
+    ),
+}
+_READS = {
+    "a miss that makes 100 cached calls": Call(50, lambda site, name: site.of_calls(name)),
+    "a hit of its result": _hit(1_000, lambda site, name: site.of_calls(name)),
+    "a miss that reads a batch of 1,000": Call(20, lambda site, name: site.of_batch(name)),
+    "a hit of that result": _hit(1_000, lambda site, name: site.of_batch(name)),
 }
 _SESSIONS = {
     "`get`": _hit(3_000, lambda sessions, token: sessions.get(token), _log_in),
@@ -185,6 +198,8 @@ INTERFACES = {
     "`Node`": (interfaces.node, _NODE),
     "`Node`, async": (interfaces.async_node, _ASYNC),
     "cached functions": (interfaces.functions, _FUNCTIONS),
+    "with `tenant=`": (interfaces.functions_of_a_tenant, _TENANTS),
+    "runs with many reads": (interfaces.runs_with_reads, _READS),
     "`Sessions`": (interfaces.sessions, _SESSIONS),
     "Django": (interfaces.on_django, _DJANGO),
     "Flask-Caching": (interfaces.on_flask, _FLASK),
