@@ -251,6 +251,41 @@ def test_a_key_that_the_run_also_writes_passes_on_only_its_tags(cache):
     assert header() == 3
 
 
+@pytest.mark.parametrize("write", [Node.set, lambda cache, key, value: cache.set_many({key: value})])
+def test_a_key_that_is_set_after_its_miss_ends_the_result_by_an_invalidation_but_by_no_set(cache, clock, write):
+    runs = []
+
+    @cache.cached(key="header")
+    def header():
+        runs.append(None)
+        write(cache, "logo", cache.get("logo", 0) + 1)
+
+    header()
+    cache.set("logo", 7, ttl=1)
+    clock.tick("10m")
+    cache.check_expiry()
+    header()
+    assert len(runs) == 1
+    cache.invalidates("logo")(lambda: None)()
+    cache.set("logo", 8)
+    clock.tick("10m")
+    header()
+    assert len(runs) == 2
+
+
+def test_a_run_that_sets_and_removes_a_missing_key_is_stored(cache):
+    release = cache.invalidates("busy")(lambda: None)
+
+    @cache.cached(key="report")
+    def report():
+        cache.set("busy", cache.get("busy", True))
+        release()
+
+    report()
+    release()
+    assert report.peek() is None
+
+
 def test_a_value_that_setdefault_has_found_is_a_part(cache):
     theme = cache.cached(key="style")(lambda: cache.setdefault("theme", "light"))
     cache["theme"] = "dark"
