@@ -9,6 +9,7 @@ from dataclasses import dataclass
 import pytest
 
 from crdtcache import MISSING, CounterError, Node
+from crdtcache.testing import FakeClock
 from tests.memory import MemoryCluster
 from tests.waiting import eventually
 
@@ -362,3 +363,14 @@ def test_own_tags_that_arrive_in_bulk_cause_no_event():
         assert cluster.converged()
         eventually(lambda: keys <= set(heard))
         assert set(heard) == keys
+
+
+@pytest.mark.parametrize(("options", "is_served"), [({}, True), ({"version": 2}, False)])
+def test_a_result_from_before_own_tags_is_served_or_replaced(options, is_served):
+    clock = FakeClock()
+    cache = Node(listen=None, clock=clock)
+    price = cache.cached(key="price:{item}", **options)(lambda item: "new")
+    cache.get_or_set(price.key("tea"), "old")
+    clock.tick(5)
+    cache._loads.provenance.began_ms = cache._loads.now_ms()  # as after a restart
+    assert price("tea") == price.peek("tea") == ("old" if is_served else "new")
