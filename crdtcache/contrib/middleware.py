@@ -44,16 +44,18 @@ class ReadYourWritesASGI:
         self._app = app
         self._node = node
         self._wait_s = seconds(timeout)
+        self._nodes: Nodes | None = None if node is None else lambda: [node]
+        self._path: str | None = None  # that of the probe
 
     async def __call__(self, scope: _Message, receive: _Receive, send: _Send) -> None:
         """Serve one connection."""
         if scope["type"] != "http":
             await self._app(scope, receive, send)
             return
-        others = partial(nodes_of_framework, scope.get("state", {}).get("crdtcache"))
-        await self._serve(scope, receive, send, _given_or(self._node, others))
-
-    async def _serve(self, scope: _Message, receive: _Receive, send: _Send, nodes: Nodes) -> None:
+        if self._path is not None and asks_for(self._path, scope):
+            await answer(self._node, all_nodes).to_asgi(send)
+            return
+        nodes = self._nodes or partial(nodes_of_framework, scope.get("state", {}).get("crdtcache"))
         writes = Writes(scope, nodes, self._wait_s)
         sender = _Sender(send, writes)
         with writes:
@@ -204,15 +206,6 @@ class CrdtCacheASGI(ReadYourWritesASGI):
         super().__init__(app, node, timeout)
         self._nodes = _given_or(node, all_nodes)
         self._path = checked_path(path)
-
-    async def __call__(self, scope: _Message, receive: _Receive, send: _Send) -> None:
-        """Serve one connection."""
-        if scope["type"] != "http":
-            await self._app(scope, receive, send)
-        elif asks_for(self._path, scope):
-            await answer(self._node, all_nodes).to_asgi(send)
-        else:
-            await self._serve(scope, receive, send, self._nodes)
 
 
 class CrdtCacheWSGI(ReadYourWritesWSGI):
