@@ -13,7 +13,7 @@ class OwnWrites:
     A node is named by the `id` of its `cache.state.write_ledger`, so that a leftover context keeps no node alive.
     """
 
-    __slots__ = ("_outer", "changes", "has_large", "has_removal", "heard", "only_counts", "will_send")
+    __slots__ = ("_outer", "changes", "has_large", "has_removal", "has_sent", "heard", "only_counts", "will_send")
 
     def __init__(self) -> None:
         #: For each node, the number that its ledger has given to the request's last change.
@@ -24,6 +24,8 @@ class OwnWrites:
         self.has_large = False
         #: Whether the request has deleted, cleared or invalidated anything.
         self.has_removal = False
+        #: Whether it has sent a removal. Only the first one asks for acks (`cache.state.early_acks`).
+        self.has_sent = False
         #: The nodes that have made a roll call since the request began (`cache.results_in_transit`).
         self.heard: tuple[int, ...] = ()
         #: Whether the middleware has yet to send and await the writes, before the headers of the response.

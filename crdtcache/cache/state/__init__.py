@@ -4,7 +4,7 @@
 remembers the evicted values that nobody has.
 
 Every write passes the `write_gate`. That charges the `write_window`, which paces a bulk job, and notes the write in the
-`write_ledger`, which knows the web responses that must wait for it.
+`write_ledger`, which knows the web responses that must wait for it. With a removal, `early_acks` begins that wait.
 
 `outage` times the waits for a replica that does not answer.
 """

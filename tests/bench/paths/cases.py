@@ -50,7 +50,7 @@ def _page(*, misses=False, deletes=False):
     async def ignore(*_):
         pass
 
-    app = CrdtCacheASGI(view, timeout=TIMEOUT_S)
+    app = CrdtCacheASGI(view)
 
     def get(rows, deleted=None):
         scope = {"type": "http", "method": "GET", "path": "/", "headers": [], "rows": rows, "deleted": deleted}

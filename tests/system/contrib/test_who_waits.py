@@ -8,6 +8,7 @@ from contextlib import contextmanager
 import pytest
 
 from crdtcache.contrib.middleware import CrdtCacheWSGI
+from crdtcache.followers.framed_socket import FramedSocket
 from crdtcache.testing import sleep
 from tests.extras import needed
 from tests.system.contrib.library import Library, library
@@ -230,3 +231,24 @@ def test_a_post_does_not_wait_again_for_what_others_write_during_its_wait(mode):
     with beside_a_late_host(mode) as sim:
         sim.request(Library.serve, lambda site: (sleep(LATE_S / 2), site.cache.set("other", 1)), at=sim.hosts[0])
         assert sim.call(post) == 1
+
+
+def test_a_removal_and_the_wait_of_its_response_share_a_frame(monkeypatch):
+    frames, send = [], FramedSocket.send
+    monkeypatch.setattr(FramedSocket, "send", lambda channel, some: frames.extend(some) or send(channel, some))
+    with beside_a_late_host() as sim:
+        assert round_trips(sim, lambda site: site.cache.delete("basket")) == 1
+        assert [b"basket" in frame for frame in frames if b"replicated" in frame] == [True]
+
+
+def test_a_response_waits_for_a_write_after_that_removal_and_the_next_ones_ask_only_once(monkeypatch):
+    def delete_and_set(site):
+        site.cache.delete("basket")
+        sleep(LATE_S / 2)
+        site.cache.set("order", 1)
+
+    frames, send = [], FramedSocket.send
+    monkeypatch.setattr(FramedSocket, "send", lambda channel, some: frames.extend(some) or send(channel, some))
+    with beside_a_late_host() as sim:
+        assert [round_trips(sim, delete_and_set) for _ in range(4)] == [1.5] * 4
+        assert sum(b"replicated" in frame for frame in frames) == 1 + 4
