@@ -191,10 +191,10 @@ def test_a_commit_does_not_pass_over_the_change_of_a_copy(session, post, is_adde
 
 
 def test_a_deepcopy_is_no_change_but_can_be_changed(session, post):
-    twin = copy.deepcopy(post)
-    assert len(copy.deepcopy(post.author.posts)) == len(twin.author.posts) > 0
+    clone = copy.deepcopy(post)
+    assert len(copy.deepcopy(post.author.posts)) == len(clone.author.posts) > 0
     session.commit()
-    twin.author.posts.append(Post(id=3))
+    clone.author.posts.append(Post(id=3))
     with pytest.raises(ConfigError, match=r"cannot save the change of User\.posts"):
         session.commit()
 
