@@ -1,16 +1,10 @@
-"""`crdtcache backup` and `crdtcache restore`: their folders, their progress bar and their report."""
+"""`crdtcache backup` and `crdtcache restore`: their folders and their report."""
 
 import argparse
 import os
-import shutil
 import sys
-import time
 from collections import Counter
-from collections.abc import Iterator
-from contextlib import contextmanager
-from math import inf
 from pathlib import Path
-from typing import Final
 
 from crdtcache.cli.backup_source import FolderSource, replicas_for
 from crdtcache.cli.output import write_lines
@@ -18,15 +12,13 @@ from crdtcache.config.env_and_url import one_setting
 from crdtcache.errors import ConfigError
 from crdtcache.process.platforms import POSIX, is_root
 from crdtcache.storage.backup.contents import Place
-from crdtcache.storage.backup.files import BadCopy, Progress
+from crdtcache.storage.backup.files import BadCopy
 from crdtcache.storage.backup.folders import Copies, back_up, clusters_in, restore
 from crdtcache.storage.backup.one_cluster import Copied
 from crdtcache.storage.backup.owner import named_owner, owner_name
 from crdtcache.storage.backup.restored import RESULTS, SESSIONS
 from crdtcache.storage.change_log.change_log_file import ENTRIES
 from crdtcache.telemetry.usage.host_table import size_text
-
-_REDRAW_S: Final = 0.1
 
 
 def run_backup(options: argparse.Namespace) -> int:
@@ -49,8 +41,7 @@ def run_backup(options: argparse.Namespace) -> int:
                 problems.append(f"{_line(cluster, copies[cluster])}: {source.cure}")
         _refuse(problems, options)
 
-    with _progress_bar() as progress:
-        copies = back_up(folder, backup, sources, accept, progress)
+    copies = back_up(folder, backup, sources, accept)
     write_lines(sys.stdout, [f"{_line(cluster, copies[cluster])}; {sources[cluster].checked}" for cluster in clusters])
     write_lines(sys.stdout, [f"backed up to {backup}, {'in part' if problems else 'and verified'}"])
     write_lines(sys.stderr, problems)
@@ -74,8 +65,7 @@ def run_restore(options: argparse.Namespace) -> int:
                 problems.append(f"{_line(cluster, copied)}: {copied.damaged:,} evicted values are damaged or missing")
         _refuse(problems, options)
 
-    with _progress_bar() as progress:
-        copies = restore(backup, folder, owner, accept, progress, is_whole=options.whole)
+    copies = restore(backup, folder, owner, accept, is_whole=options.whole)
     lines = [_line(cluster, copied) for cluster, copied in copies.items()]
     lines.append(f"restored to {folder}, {'in part' if problems else 'and verified'}")
     if POSIX:
@@ -114,23 +104,3 @@ def _line(cluster: Path, copied: Copied) -> str:
     parts = [size_text(copied.size), f"{sum(places[place] for place in held):,} values of {places.total():,} keys"]
     parts += [f"{places[place]:,} {place}" for place in Place if places[place] and place not in held]
     return f"{cluster / ENTRIES}: {', '.join(parts)}"
-
-
-@contextmanager
-def _progress_bar() -> Iterator[Progress]:
-    """A bar on stderr if that is a terminal. It is erased at the end."""
-    drawn_s = -inf
-
-    def draw(step: str, done: int, total: int) -> None:
-        nonlocal drawn_s
-        if sys.stderr.isatty() and (done >= total or time.monotonic() - drawn_s > _REDRAW_S):
-            drawn_s, share = time.monotonic(), min(1.0, done / total) if total else 1.0
-            line = f"[{'#' * int(24 * share):<24}] {share:4.0%} {step}"
-            sys.stderr.write(f"\r{line[: shutil.get_terminal_size().columns - 1]}\x1b[K")
-            sys.stderr.flush()
-
-    try:
-        yield draw
-    finally:
-        if drawn_s > -inf:
-            sys.stderr.write("\r\x1b[K")

@@ -17,7 +17,6 @@ from xxhash import xxh32_intdigest
 
 from crdtcache.core.entry import COUNT, DEAD, EXPIRES, GHOST, LOADING, STATE, VALUE, Entry, Key, cleared, is_guard, pack
 from crdtcache.core.map.internal_keys import cleared_namespace_of, is_tag, named, text_of
-from crdtcache.storage.backup.files import Progress
 from crdtcache.storage.change_log.disk_format import decode_accounted, decode_row
 
 ANY_SIZE: Final = 1 << 62
@@ -97,12 +96,10 @@ class BackupKeys:
                 if not (entry is None or cleared(entry, clear_version) or self._is_cleared(key, entry))
             }
 
-    def places(
-        self, context: bytes, has: Callable[[Key, Entry], bool], progress: Progress
-    ) -> Iterator[tuple[Key, Entry, Place]]:
+    def places(self, context: bytes, has: Callable[[Key, Entry], bool]) -> Iterator[tuple[Key, Entry, Place]]:
         """Each key that a lookup would find, with the place of its value. Tags and other internal keys are left out."""
         now_ms = 1_000 * time.time()
-        for bucket, entries in enumerate(self.entries(context)):
+        for entries in self.entries(context):
             found: dict[Key, Entry] = {}
             for key, entry in entries.items():
                 if 0 < entry[EXPIRES] <= now_ms:
@@ -116,7 +113,6 @@ class BackupKeys:
                     yield key, entry, Place.ENTRIES
                 else:
                     yield key, entry, Place.EVICTED if has(key, entry) else self._noted(entry)
-            progress("checking values", bucket + 1, _BUCKETS)
 
     def note_absent(self, places: Iterable[tuple[Entry, Place]]) -> None:
         """Remember why these values are not in the copy, so that they are not looked for again."""

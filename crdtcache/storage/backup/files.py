@@ -19,8 +19,8 @@ from crdtcache.storage.value_log.log import VALUES, ValueLog
 from crdtcache.storage.value_log.old_values import OldValues, StoredRow, has_values, rows_after
 from crdtcache.storage.value_log.segment_file import SLOT, Segment, segments_in
 
-type Progress = Callable[[str, int, int], None]
-"""Gets the name of a step, how much of it is done, and how much there is in all."""
+type Progress = Callable[[str], object]
+"""Gets the name of a step, again and again while it goes on."""
 
 SCRATCH: Final = ".copy-"
 """The beginning of the name of each subfolder in which a node keeps a copy for a moment."""
@@ -76,10 +76,10 @@ class HeldSegments:
                         self._segments[path] = Segment(path, os.O_RDONLY)
                 return
 
-    def copy_to(self, target: ValueLog, progress: Progress) -> int:
+    def copy_to(self, target: ValueLog) -> int:
         """Copy the undamaged records that `target` lacks, and return the number of the damaged ones."""
         damaged = 0
-        for done, (_, segment) in enumerate(sorted(self._segments.items()), 1):
+        for _, segment in sorted(self._segments.items()):
             slots = SLOT.iter_unpack(segment.read_slots())
             if any(size and record_id not in target.index for record_id, _, size in slots):
                 for page in segment.pages():
@@ -88,7 +88,6 @@ class HeldSegments:
                     target.append(whole)
                     damaged += len(new) - len(whole)
             damaged += segment.is_damaged
-            progress("copying values", done, len(self._segments))
         return damaged
 
     def close(self) -> None:
@@ -98,7 +97,11 @@ class HeldSegments:
 
 
 def copy_entries(
-    source: Path, target: Path, read: Callable[[bytes], bool], segments: HeldSegments, progress: Progress
+    source: Path,
+    target: Path,
+    read: Callable[[bytes], bool],
+    segments: HeldSegments,
+    progress: Progress = lambda _: None,
 ) -> bytes:
     """Copy the change log `source` into the folder `target` as a crash would have left it, and return its context.
 
@@ -138,19 +141,16 @@ def _copy(source: Path, target: Path, progress: Progress) -> None:
         return
     target.touch(0o600)
     with reader, target.open("wb") as writer:
-        size = os.fstat(reader.fileno()).st_size
         while block := reader.read(_BLOCK_BYTES):
             writer.write(block)
-            progress("copying entries", reader.tell(), size)
+            progress("copying entries")
 
 
 def _verify(source: Path, target: Path, read: Callable[[bytes], bool], progress: Progress) -> bytes:
-    size, done = sum(file.stat().st_size for file in target.glob(f"{ENTRIES}*")), 0
+    size = sum(file.stat().st_size for file in target.glob(f"{ENTRIES}*"))
 
     def take(_number: int, row: bytes) -> bool:
-        nonlocal done
-        done += len(row)
-        progress("checking entries", done, size)
+        progress("checking entries")
         return read(row)
 
     try:
@@ -166,17 +166,15 @@ def _verify(source: Path, target: Path, read: Callable[[bytes], bool], progress:
     raise BadCopy(f"{source} cannot be used: {problem}")
 
 
-def copy_evicted(source: Path, target: OldValues, progress: Progress) -> int:
+def copy_evicted(source: Path, target: OldValues) -> int:
     """Copy the undamaged evicted values of a release up to 0.7.0, and return the number of the others.
 
     A full cache changes this file all the time. So it is read in short portions, and not as a whole.
     """
     rows, end = _portion(source, 0)
-    start = rows[0].number if rows else 0
     damaged = 0
     while rows:
         damaged += len(rows) - target.add_rows(rows)
-        progress("copying evicted values", rows[-1].number - start, end - start)
         # Stop at the row that was the last one at the beginning, since a node may evict faster than this reads.
         rows = _portion(source, rows[-1].number)[0] if rows[-1].number < end else []
     return damaged

@@ -15,7 +15,7 @@ from typing import Final
 
 from crdtcache.errors import ConfigError
 from crdtcache.process.platforms import POSIX, is_root
-from crdtcache.storage.backup.files import SCRATCH, BadCopy, Progress, last_saved
+from crdtcache.storage.backup.files import SCRATCH, BadCopy, last_saved
 from crdtcache.storage.backup.one_cluster import Copied, FolderUser, copy_cluster
 from crdtcache.storage.backup.owner import Owner, heir, owner_of, record_owner
 from crdtcache.storage.change_log.change_log_file import ASIDE, ENTRIES, OUTDATED
@@ -28,33 +28,25 @@ type Copies = dict[Path, Copied]
 """The copy of each cluster, by its folder relative to the top one."""
 
 
-def back_up(
-    folder: Path, backup: Path, sources: Mapping[Path, FolderUser], accept: Callable[[Copies], None], progress: Progress
-) -> Copies:
+def back_up(folder: Path, backup: Path, sources: Mapping[Path, FolderUser], accept: Callable[[Copies], None]) -> Copies:
     """Copy the clusters of `sources`, which are below `folder`, into the empty or missing folder `backup`.
 
     `accept` raises if the copies lack too much. Raises `ConfigError` for the wrong folders, and OSError if there is no
     verified copy.
     """
     with _filling(backup, folder, None, "name a new folder") as target:
-        copied = {each: copy_cluster(folder / each, target / each, sources[each], progress) for each in sources}
+        copied = {each: copy_cluster(folder / each, target / each, sources[each]) for each in sources}
         accept(copied)
         record_owner(last_saved(folder / min(sources)), target)
         names = sorted(file.relative_to(target).as_posix() for file in target.rglob("*") if file.is_file())
-        lines = [f"{digest}  {name}\n" for name, digest in _digests(target, names, progress)]
+        lines = [f"{digest}  {name}\n" for name, digest in _digests(target, names)]
         (target / _LIST).touch(0o600)
         (target / _LIST).write_bytes(os.fsencode("".join(lines)))
     return copied
 
 
 def restore(
-    backup: Path,
-    folder: Path,
-    owner: Owner | None,
-    accept: Callable[[Copies], None],
-    progress: Progress,
-    *,
-    is_whole: bool,
+    backup: Path, folder: Path, owner: Owner | None, accept: Callable[[Copies], None], *, is_whole: bool
 ) -> Copies:
     """Copy all clusters of `backup` into the empty or missing `folder`. It raises the same as `back_up`.
 
@@ -65,7 +57,7 @@ def restore(
     if (backup / _UNFINISHED).exists():
         raise BadCopy(f"the backup in {backup} was not finished")
     if (backup / _LIST).exists():
-        _check_list(backup, progress)
+        _check_list(backup)
     elif inner := sorted(backup.rglob(_LIST)):  # their files would land in subfolders, where no node looks for them
         raise ConfigError(f"{backup} is no backup, but contains some: name one of them, such as {inner[-1].parent}")
     clusters = clusters_in(backup)
@@ -74,9 +66,7 @@ def restore(
     if owner is None and is_root():
         owner = heir(backup, folder)
     with _filling(folder, backup, owner, "stop the processes that use it, and move its files aside") as target:
-        copied = {
-            each: copy_cluster(backup / each, target / each, None, progress, is_whole=is_whole) for each in clusters
-        }
+        copied = {each: copy_cluster(backup / each, target / each, None, is_whole=is_whole) for each in clusters}
         accept(copied)
     return copied
 
@@ -99,19 +89,18 @@ def clusters_in(folder: Path) -> list[Path]:
     return found
 
 
-def _check_list(backup: Path, progress: Progress) -> None:
+def _check_list(backup: Path) -> None:
     lines = (backup / _LIST).read_text("utf-8-sig", "surrogateescape").splitlines()
     listed = {line[66:].rstrip(): line[:64].lower() for line in lines if line.strip()}
     if missing := [name for name in listed if not (backup / name).is_file()]:
         raise BadCopy(f"the backup in {backup} is incomplete: {_LIST} names {missing[0]!r}, which is missing")
-    for name, digest in _digests(backup, list(listed), progress):
+    for name, digest in _digests(backup, list(listed)):
         if digest != listed[name]:
             raise BadCopy(f"the backup in {backup} is damaged: {name} differs from its checksum in {_LIST}")
 
 
-def _digests(folder: Path, names: list[str], progress: Progress) -> Iterator[tuple[str, str]]:
-    for done, name in enumerate(names):
-        progress("checking files", done, len(names))
+def _digests(folder: Path, names: list[str]) -> Iterator[tuple[str, str]]:
+    for name in names:
         with (folder / name).open("rb") as file:
             yield name, hashlib.file_digest(file, "sha256").hexdigest()
 

@@ -14,7 +14,7 @@ from typing import Final, NamedTuple, Protocol
 from crdtcache.core.entry import VALUE, Entry, Key
 from crdtcache.core.wire.regional import key_region
 from crdtcache.storage.backup.contents import BackupKeys, Place
-from crdtcache.storage.backup.files import BadCopy, HeldSegments, Progress, copy_entries, copy_evicted, last_saved
+from crdtcache.storage.backup.files import BadCopy, HeldSegments, copy_entries, copy_evicted, last_saved
 from crdtcache.storage.backup.restored import finish_restore
 from crdtcache.storage.value_log.log import VALUES, ValueLog
 from crdtcache.storage.value_log.old_values import OldValues, has_values
@@ -45,9 +45,7 @@ class Copied(NamedTuple):
     left_out: Counter[str]  # by a restore
 
 
-def copy_cluster(
-    folder: Path, target: Path, source: FolderUser | None, progress: Progress, *, is_whole: bool = True
-) -> Copied:
+def copy_cluster(folder: Path, target: Path, source: FolderUser | None, *, is_whole: bool = True) -> Copied:
     """Copy the files of `folder` into `target`. Without a `source`, that is a restore. Raises OSError."""
     target.mkdir(mode=0o700, parents=True, exist_ok=True)
     try:
@@ -61,11 +59,11 @@ def copy_cluster(
                 contents.begin()
                 with closing(HeldSegments(folder)) as segments:
                     # The entries come first. Each value that they name is then in the other files already.
-                    context = copy_entries(last_saved(folder), target, contents.take, segments, progress)
-                    damaged = 0 if old is None else copy_evicted(folder, old, progress)
+                    context = copy_entries(last_saved(folder), target, contents.take, segments)
+                    damaged = 0 if old is None else copy_evicted(folder, old)
                     segments.hold()
-                    damaged += segments.copy_to(values, progress)
-                places = _complete(contents, context, values, old, source, progress)
+                    damaged += segments.copy_to(values)
+                places = _complete(contents, context, values, old, source)
                 if not places[Place.CHANGED]:
                     break
             left_out = finish_restore(target, contents, context, is_whole=is_whole) if source is None else Counter()
@@ -80,12 +78,7 @@ def copy_cluster(
 
 
 def _complete(
-    contents: BackupKeys,
-    context: bytes,
-    values: ValueLog,
-    old: OldValues | None,
-    source: FolderUser | None,
-    progress: Progress,
+    contents: BackupKeys, context: bytes, values: ValueLog, old: OldValues | None, source: FolderUser | None
 ) -> Counter[Place]:
     """Add the values that the copy lacks to `values`, and count all keys."""
     places: Counter[Place] = Counter()
@@ -94,7 +87,7 @@ def _complete(
         return values.has(key, entry) or (old is not None and old.has(key, entry))
 
     def lacking() -> Iterator[tuple[Key, Entry]]:
-        for key, entry, place in contents.places(context, has, progress):
+        for key, entry, place in contents.places(context, has):
             if place is Place.UNKNOWN:
                 yield key, entry
             else:

@@ -33,7 +33,7 @@ def folder_in_use(
         scratch = Path(tempfile.mkdtemp(prefix=SCRATCH, dir=folder))
         try:
             with closing(HeldSegments(scratch)) as none:
-                context = copy_entries(folder / ENTRIES, scratch, lambda _: True, none, lambda step, *_: note(step))
+                context = copy_entries(folder / ENTRIES, scratch, lambda _: True, none, note)
             if not (context and decode_accounted(context).origin):
                 raise BadCopy("nothing is saved there, or it has an old format")
             database = files.enter_context(ChangeLogFile(scratch, replica.profile.cluster, fork_lock, writes=False))

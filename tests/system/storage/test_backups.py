@@ -136,18 +136,13 @@ def test_no_evicted_value_is_lost_while_the_node_goes_on_evicting(tmp_path):
 
 
 def test_the_commands_of_the_manual_restore_all_clusters_into_an_empty_volume(saved, tmp_path):
-    pty = pytest.importorskip("pty")
     backup, restore = [script for script in examples("docs/memory.md", "sh") if "$BACKUP" in script]
     (tmp_path / "volume/lost+found").mkdir(parents=True)
     path = os.pathsep.join([str(Path(sys.executable).parent), os.environ["PATH"]])
-    ours, theirs = pty.openpty()
     for script, folder in (backup, saved), (restore, tmp_path / "volume"):
         url = f"crdtcache://localhost/shop?preset=production&path={folder}"
         variables = {**os.environ, "PATH": path, "CRDTCACHE_URL": url, "BACKUP": str(tmp_path / "a backup")}
-        subprocess.run(["sh", "-c", script], env=variables, stderr=theirs, timeout=60, check=True)
-        assert b"#] 100% " in os.read(ours, 65_536)
-    os.close(ours)
-    os.close(theirs)
+        subprocess.run(["sh", "-c", script], env=variables, timeout=60, check=True)
     assert not any(file.stat().st_mode & 0o077 for file in (tmp_path / "a backup").rglob("*"))
     assert_restored(tmp_path / "volume")
 
