@@ -28,8 +28,6 @@ class WrongArity(CommandError):
 class Command:
     """One command. `arity`: how many parts it has with its name; -2 for two or more."""
 
-    __slots__ = ("arity", "flags", "group", "keys", "name", "reads", "run", "since", "summary", "tracked")
-
     def __init__(self, name: str, arity: int, flags: tuple[str, ...], keys: Keys, since: str, run: Run) -> None:
         self.name = name
         self.arity = arity
@@ -91,14 +89,9 @@ def find(args: list[bytes]) -> Command:
         if sub is None:
             raise CommandError(f"ERR unknown subcommand '{_text(args[1])[:128]}'. Try {found.name.upper()} HELP.")
         found = sub
-    check_count(found, args)
-    return found
-
-
-def check_count(found: Command, args: list[bytes]) -> None:
-    """Raises `CommandError` if a command has too few or too many parts."""
     if len(args) != found.arity and (found.arity > 0 or len(args) < -found.arity):
         raise WrongArity(f"ERR wrong number of arguments for '{found.name}' command")
+    return found
 
 
 def _text(part: bytes) -> str:

@@ -26,7 +26,6 @@ VERSION: Final = "7.4.0"
 """The release of Redis that this port reports. Clients choose their features by it."""
 
 _SYNTAX: Final = "ERR syntax error"
-_NO_CLIENT: Final = "ERR No such client"
 _TOO_MUCH: Final = error(f"ERR the command has run, but the replies of the transaction have more than {LARGEST} bytes")
 
 

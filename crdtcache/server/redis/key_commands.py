@@ -15,7 +15,19 @@ from crdtcache.server.redis.client import Client
 from crdtcache.server.redis.commands import ONE_KEY, command, container
 from crdtcache.server.redis.conversion import DATABASES, text_of
 from crdtcache.server.redis.glob import matcher
-from crdtcache.server.redis.protocol import DISABLED, OK, ONE, ZERO, CommandError, array, bulk, bulks, number, simple
+from crdtcache.server.redis.protocol import (
+    DISABLED,
+    OK,
+    ONE,
+    ZERO,
+    CommandError,
+    array,
+    bulk,
+    bulks,
+    number,
+    simple,
+    whole_number,
+)
 from crdtcache.server.redis.string_commands import integer
 
 _SYNTAX: Final = "ERR syntax error"
@@ -314,30 +326,16 @@ def check_flush_mode(options: list[bytes]) -> None:
 container("object", since="2.2.3")
 
 
-def _found(client: Client, name: bytes) -> object | None:
-    found = client.keyspace.find(name, use=False)
-    return None if found is None else found[0]
-
-
 @command("object|encoding", 3, "readonly", (2, 2, 1), since="2.2.3")
 def object_encoding(client: Client, args: list[bytes]) -> bytes:
     """Returns how Redis would store a value: "int", "embstr" or "raw"."""
-    value = _found(client, args[2])
-    if value is None:
+    found = client.keyspace.find(args[2], use=False)
+    if found is None or found[0] is None:
         return client.null
-    text = text_of(value)
-    if len(text) <= 20 and integer_like(text):
+    text = text_of(found[0])
+    if whole_number(text) is not None:
         return bulk(b"int")
     return bulk(b"embstr" if len(text) <= 44 else b"raw")
-
-
-def integer_like(text: bytes) -> bool:
-    """Whether `text` is a whole number as Redis writes it."""
-    try:
-        integer(text)
-    except CommandError:
-        return False
-    return True
 
 
 @command("object|refcount", 3, "readonly", (2, 2, 1), since="2.2.3")

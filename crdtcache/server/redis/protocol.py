@@ -77,19 +77,6 @@ class Requests:
     [[b'GET', b'a'], [b'get', b'my key']]
     """
 
-    __slots__ = (
-        "_buffered",
-        "_command",
-        "_least",
-        "_missing",
-        "_reader",
-        "_rest",
-        "_size",
-        "fault",
-        "paused",
-        "stranger",
-    )
-
     def __init__(self, *, stranger: bool = False, exact: bool = False) -> None:
         self.fault = ""
         self.stranger = stranger
@@ -240,9 +227,10 @@ def whole_number(digits: bytes) -> int | None:
 
 # ---- commands typed by hand -----------------------------------------------------------------------------------------
 
-_SPACE: Final = b" \t\n\r\v\f\0"
-_ESCAPED: Final = {ord("n"): 10, ord("r"): 13, ord("t"): 9, ord("b"): 8, ord("a"): 7}
-_DOUBLE, _SINGLE, _BACKSLASH = b"\"'\\"
+# One part: plain text, then perhaps text in double or in single quotes, and the spaces after it.
+_PART: Final = re.compile(rb"""([^\s\0"']*+)(?:"((?:\\.|[^"\\])*+)"|'((?:\\'|[^'])*+)')?(?:[\s\0]+|\Z)""", re.DOTALL)
+_ESCAPE: Final = re.compile(rb"\\x([0-9a-fA-F]{2})|\\(.)", re.DOTALL)
+_ESCAPED: Final = {b"n": b"\n", b"r": b"\r", b"t": b"\t", b"b": b"\b", b"a": b"\a"}
 
 
 def split_line(line: bytes) -> list[bytes]:
@@ -251,41 +239,19 @@ def split_line(line: bytes) -> list[bytes]:
     >>> split_line(b"SET 'my key' \"a\\x00b\"")
     [b'SET', b'my key', b'a\x00b']
     """
-    at = 0
-    parts: list[bytes] = []
-    while True:
-        while at < len(line) and line[at] in _SPACE:
-            at += 1
-        if at == len(line):
-            return parts
-        part = bytearray()
-        while at < len(line) and line[at] not in _SPACE:
-            if line[at] in (_DOUBLE, _SINGLE):
-                at = _quoted(line, at, part)
-            else:
-                part.append(line[at])
-                at += 1
-        parts.append(bytes(part))
+    parts = []
+    at = len(line) - len(line.lstrip(b" \t\n\r\v\f\0"))
+    while at < len(line):
+        if (found := _PART.match(line, at)) is None:
+            raise _ProtocolError("unbalanced quotes in request")
+        plain, double, single = found.groups(b"")
+        parts.append(plain + _ESCAPE.sub(_unescaped, double) + single.replace(b"\\'", b"'"))
+        at = found.end()
+    return parts
 
 
-def _quoted(line: bytes, at: int, part: bytearray) -> int:
-    """Append the text in the quotes that begin at `at`, and return where they end."""
-    quote = line[at]
-    at += 1
-    while at < len(line) and line[at] != quote:
-        byte, following = line[at], line[at + 1 : at + 2]
-        at += 1
-        if byte == _BACKSLASH and following and (quote == _DOUBLE or following == b"'"):
-            digits = line[at + 1 : at + 3]
-            byte = _ESCAPED.get(following[0], following[0]) if quote == _DOUBLE else following[0]
-            at += 1
-            if quote == _DOUBLE and following == b"x" and re.fullmatch(rb"[0-9a-fA-F]{2}", digits):
-                byte = int(digits, 16)
-                at += 2
-        part.append(byte)
-    if at == len(line) or (at + 1 < len(line) and line[at + 1] not in _SPACE):
-        raise _ProtocolError("unbalanced quotes in request")
-    return at + 1
+def _unescaped(escape: re.Match[bytes]) -> bytes:
+    return bytes.fromhex(escape[1].decode()) if escape[1] else _ESCAPED.get(escape[2], escape[2])
 
 
 class CommandError(Exception):

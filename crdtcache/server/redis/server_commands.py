@@ -7,7 +7,7 @@ from typing import Final
 
 from crdtcache.server.redis import keyspace_walk
 from crdtcache.server.redis.client import Client
-from crdtcache.server.redis.commands import COMMANDS, SUBCOMMANDS, Command, check_count, command, container, find
+from crdtcache.server.redis.commands import COMMANDS, SUBCOMMANDS, Command, command, container, find
 from crdtcache.server.redis.connection_commands import VERSION
 from crdtcache.server.redis.conversion import DATABASES
 from crdtcache.server.redis.glob import matcher
@@ -56,11 +56,12 @@ def _facts(client: Client, section: str) -> dict[str, object]:
                 "tracking_clients": tracked,
             }
         case "memory":
+            budget = keyspace.table.budget
             return {
-                "used_memory": keyspace.used_bytes,
-                "used_memory_human": f"{keyspace.used_bytes / 2**20:.2f}M",
-                "maxmemory": keyspace.most_bytes,
-                "maxmemory_human": f"{keyspace.most_bytes / 2**20:.2f}M",
+                "used_memory": budget.bytes,
+                "used_memory_human": f"{budget.bytes / 2**20:.2f}M",
+                "maxmemory": budget.max_bytes or 0,
+                "maxmemory_human": f"{(budget.max_bytes or 0) / 2**20:.2f}M",
                 "maxmemory_policy": "allkeys-lru",
                 "number_of_cached_scripts": len(server.scripts),
             }
@@ -72,8 +73,8 @@ def _facts(client: Client, section: str) -> dict[str, object]:
                 "total_commands_processed": server.commands,
                 "keyspace_hits": keyspace.counts.hits - server.before_reset[0],
                 "keyspace_misses": keyspace.counts.misses - server.before_reset[1],
-                "evicted_keys": keyspace.evicted,
-                "expired_keys": keyspace.expired,
+                "evicted_keys": keyspace.stats()["evicted"],
+                "expired_keys": keyspace.stats().get("expired", 0),
                 "tracking_total_keys": len(server.readers),
                 "acl_access_denied_auth": server.refused,
             }
@@ -87,7 +88,7 @@ def _facts(client: Client, section: str) -> dict[str, object]:
         case "keyspace":
             # Only the node's total of expiring keys is known, so it is split among the databases by their sizes.
             sizes = keyspace_walk.sizes(keyspace)
-            share = min(1, keyspace.expiring / (sizes.total() or 1))
+            share = min(1, len(keyspace.table.expiring) / (sizes.total() or 1))
             return {
                 f"db{n}": f"keys={size},expires={round(size * share)},avg_ttl=0" for n, size in sorted(sizes.items())
             }
@@ -117,7 +118,7 @@ def _settings(client: Client) -> dict[bytes, bytes]:
         b"appendonly": b"no",
         b"databases": b"%d" % DATABASES,
         b"maxclients": b"%d" % client.server.most_clients,
-        b"maxmemory": b"%d" % client.keyspace.most_bytes,
+        b"maxmemory": b"%d" % (client.keyspace.table.budget.max_bytes or 0),
         b"maxmemory-policy": b"allkeys-lru",
         b"notify-keyspace-events": b"AKE",
         b"port": b"%d" % client.server.port,
@@ -238,7 +239,6 @@ def command_getkeys(_client: Client, args: list[bytes]) -> bytes:
         found = find(args[2:])
     except CommandError:
         raise CommandError("ERR Invalid command specified") from None
-    check_count(found, args[2:])
     keys = found.keys_of(args[2:])
     if not keys:
         raise CommandError("ERR The command has no key arguments")
