@@ -3,10 +3,11 @@
 from collections.abc import Callable
 
 from crdtcache.core.clock import stamp_ms
-from crdtcache.core.entry import DEAD, EXPIRES, GHOST, LOADING, STAMP, STATE, VALUE, Entry, Version, version_of
+from crdtcache.core.entry import DEAD, EXPIRES, GHOST, LOADING, STAMP, STATE, VALUE, Entry, version_of
 from crdtcache.core.report import Peer
 from crdtcache.followers.protocol.lent_origins import is_lent_by
 from crdtcache.runtime.views.replica_conditions import unreachable_regions
+lazy from crdtcache.cache.interfaces.cluster_view import Trace
 
 # An adapter deletes a key when its value cannot be stored. If a delete follows such a failure within this time,
 # `inspect` reports the failure and not the delete.
@@ -15,16 +16,11 @@ _DELETED_SOON_MS = 1_000
 
 def sentence(
     key: object,
-    entry: Entry | None,
-    clear_version: Version,
-    seen: int,
-    peers: list[Peer],
+    trace: Trace,
     *,
     own: int,
     cluster: str,
     region: str,
-    evicted: int,
-    here: int | None = None,
     largest: int = 0,
     unreadable: str,
     bootstrapping: bool = False,
@@ -33,12 +29,11 @@ def sentence(
 ) -> str:
     """One sentence that explains why `key` is here, or is missing.
 
-    `clear_version` is the version of the last clear. `seen` is how many of `peers` have the entry. `own`, `cluster` and
-    `region` describe this node. `evicted` is how many values were evicted here. `here` is how many bytes of a value in
-    transit have arrived, or None. `largest` is this node's limit for a value, in bytes. `unreadable` is why the value
-    cannot be read, or "". `bootstrapping` means that the node is bootstrapping, so peers may have entries that are not
-    here yet. `refused` is when and why this node could not store the last result.
+    `own`, `cluster` and `region` describe this node, and `largest` is its limit for a value. `unreadable` is why the
+    value cannot be read, or "". While the node is `bootstrapping`, peers may have entries that are not here yet.
+    `refused` is when and why this node could not store the last result.
     """
+    entry, clear_version, seen, peers, evicted, here = trace
 
     def written(version: tuple[int, int]) -> str:
         return written_text(version, now_ms, own, peers)

@@ -53,8 +53,8 @@ class Inspector:
         own_key = self._loads.converter.as_key(key)
         self._state.fetch_entry(own_key)
         reading = self._state.clock.reading()
-        entry, clear_version, seen, peers, evicted, here = self._state.cluster.trace(own_key)
-        if entry is None and self._state.cluster.readiness() is Readiness.SILENT:
+        trace = self._state.cluster.trace(own_key)
+        if trace.entry is None and self._state.cluster.readiness() is Readiness.SILENT:
             return f"{key!r} is not here, and the replica that this node follows does not answer"
         bootstrapping = not self._state.cluster.can_serve()
         if self._loads.is_guard(key):
@@ -69,17 +69,12 @@ class Inspector:
         refused = [each for each in list(self._loads.outcomes.refused) if each[0] == key]
         first = sentence(
             key,
-            entry,
-            clear_version,
-            seen,
-            peers,
+            trace,
             own=self._state.backend.origin,
             cluster=self._settings.cluster,
             region=self._settings.region,
-            evicted=evicted,
-            here=here,
             largest=self._loads.converter.largest,
-            unreadable="" if self._loads.is_replica_process else why_unreadable(self._loads, own_key, entry),
+            unreadable="" if self._loads.is_replica_process else why_unreadable(self._loads, own_key, trace.entry),
             bootstrapping=bootstrapping,
             refused=refused[-1][1:] if refused else None,
             now_ms=reading.wall_ms,

@@ -25,8 +25,8 @@ from crdtcache.process.threads import start_daemon
 
 log = logging.getLogger("crdtcache")
 
-# Frames that are skipped, so that a node made in a comprehension still counts as made at a module's top level.
-_INNER: Final = ("<listcomp>", "<dictcomp>", "<setcomp>", "<genexpr>")
+# This frame is skipped, so that a node made in a generator expression still counts as made at a module's top level.
+_INNER: Final = "<genexpr>"
 _POLL_S: Final = 0.2
 _MOST_POLLS: Final = 100  # polls `_POLL_S` apart, so 20 s in all; a reloader has started by then
 
@@ -84,7 +84,7 @@ def _top_level() -> tuple[str, str, CodeType] | None:
     """The name, the file and the code of the module whose top level calls this package; None for a function."""
     frame: FrameType | None = sys._getframe(1)  # noqa: SLF001
     while frame is not None and (
-        frame.f_globals.get("__name__", "").startswith("crdtcache.") or frame.f_code.co_name in _INNER
+        frame.f_globals.get("__name__", "").startswith("crdtcache.") or frame.f_code.co_name == _INNER
     ):
         frame = frame.f_back
     if frame is None or frame.f_code.co_name != "<module>" or frame.f_code.co_filename.startswith("<"):

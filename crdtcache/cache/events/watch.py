@@ -26,8 +26,6 @@ class _WatchQueue:
     which ends its subscription.
     """
 
-    __slots__ = ("_subscription", "buffer", "closed", "wakers")
-
     def __init__(self, subscription: Subscription, size: int) -> None:
         self.buffer = Buffer(size)
         self.wakers: list[Callable[[], None]] = []
@@ -66,8 +64,6 @@ class Watch(Iterator[Event], AsyncIterator[Event]):
     []
     """
 
-    __slots__ = ("_buffer", "_inbox", "_subscription", "_wakers")
-
     def __init__(self, subscription: Subscription, buffer: int) -> None:
         self._subscription = subscription
         if buffer < 1:
@@ -102,9 +98,6 @@ class Watch(Iterator[Event], AsyncIterator[Event]):
         with suppress(ValueError):
             self._wakers.remove(wake)
 
-    def __iter__(self) -> Watch:
-        return self
-
     def __next__(self) -> Event:
         """The next event; waits for it. Raises `WouldBlock` in an event loop: there it is `async for`."""
         refuse_loop("for event in watch", "async for")
@@ -134,9 +127,6 @@ class Watch(Iterator[Event], AsyncIterator[Event]):
                 came.get(timeout=_POLL_S)
                 return
         self.close()
-
-    def __aiter__(self) -> Watch:
-        return self
 
     async def __anext__(self) -> Event:
         """The next event; waits for it in trio or asyncio."""

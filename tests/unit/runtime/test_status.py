@@ -6,6 +6,7 @@ import re
 import pytest
 
 from crdtcache.admin.inspect_key import sentence
+from crdtcache.cache.interfaces.cluster_view import Trace
 from crdtcache.core.entry import Version, live_entry
 from crdtcache.core.report import Peer
 from crdtcache.errors import ConfigError, KeyTypeError
@@ -180,8 +181,8 @@ def test_inspect_names_a_region_that_cannot_be_reached():
     def said(entry, standing):
         near = Peer("eu-2", "eu", "", 2, 0, "", connected=True, lag_ms=0, standing="alive")
         far = near._replace(name="us-1", region="us", origin=3, connected=False, standing=standing)
-        place = {"own": 1, "region": "eu", "evicted": 0, "unreadable": "", "now_ms": 0}
-        return sentence("k", entry, Version(0, 0), 1, [near, far], cluster="shop", **place)
+        place = {"own": 1, "region": "eu", "unreadable": "", "now_ms": 0}
+        return sentence("k", Trace(entry, Version(0, 0), 1, [near, far], 0, None), cluster="shop", **place)
 
     assert said(None, "down").endswith("written where it is not heard of (no node in us can be reached)")
     assert "seen by 1 of 1 peers (no node in us can be reached)" in said(live_entry(1, 1, 0, "v"), "down")
