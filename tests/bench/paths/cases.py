@@ -30,7 +30,11 @@ def django_delete():
 
 @contextmanager
 def _page(*, misses=False, deletes=False):
-    """An ASGI request that reads a session and ten cached rows."""
+    """A request of FastAPI that reads a session and ten cached rows."""
+    from fastapi import FastAPI, Request, Response
+
+    app = FastAPI()
+    app.add_middleware(CrdtCacheASGI)
     sessions = Sessions(node())
     token = sessions.log_in("ann")
 
@@ -38,23 +42,21 @@ def _page(*, misses=False, deletes=False):
     async def row(name):
         return {"id": name}
 
-    async def view(scope, _, send):
+    @app.get("/")
+    async def view(request: Request):
         assert await sessions.aget(token)
-        for name in scope["rows"]:
+        for name in request.scope["rows"]:
             await row(name)
-        if scope["deleted"]:
-            row.invalidate(scope["deleted"])
-        await send({"type": "http.response.start", "status": 200, "headers": []})
-        await send({"type": "http.response.body", "body": b""})
+        if request.scope["deleted"]:
+            row.invalidate(request.scope["deleted"])
+        return Response()
 
     async def ignore(*_):
         pass
 
-    app = CrdtCacheASGI(view)
-
     def get(rows, deleted=None):
-        scope = {"type": "http", "method": "GET", "path": "/", "headers": [], "rows": rows, "deleted": deleted}
-        loop.run_until_complete(app(scope, ignore, ignore))
+        scope = {"type": "http", "method": "GET", "path": "/", "query_string": b"", "headers": []}
+        loop.run_until_complete(app({**scope, "rows": rows, "deleted": deleted}, ignore, ignore))
 
     def prepare(number):
         rows = [*"abcdefghi", f"new {misses} {deletes} {number}" if misses else "j"]
