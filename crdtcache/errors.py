@@ -4,23 +4,6 @@ Each docstring says when the error is raised, what has changed, and what to do. 
 name, and the limit. A bug of the package itself raises `AssertionError`, never one of these.
 """
 
-__all__ = [
-    "ArgumentTypeError",
-    "ConfigError",
-    "CounterError",
-    "CrdtCacheError",
-    "EncodeError",
-    "JoinRefused",
-    "KeyTypeError",
-    "LockError",
-    "LockNotOwnedError",
-    "NoAnswer",
-    "NotSaved",
-    "StateError",
-    "ValueTooLarge",
-    "WouldBlock",
-]
-
 
 class CrdtCacheError(Exception):
     """The base class of every error that this package raises on purpose.

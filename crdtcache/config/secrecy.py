@@ -25,7 +25,6 @@ class SecretText(Protocol):
 
     def get_secret_value(self) -> str:
         """The text."""
-        ...
 
 
 def revealed[T](value: T | SecretText) -> T | str:

@@ -44,7 +44,6 @@ class TimeSource(Protocol):
 
     def reading(self) -> Reading:
         """Read both clocks: Unix ms, and monotonic ns that never go back."""
-        ...
 
 
 class SystemClock:

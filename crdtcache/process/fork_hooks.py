@@ -32,15 +32,12 @@ class Forked(Protocol):
 
     def before_fork(self) -> list[Any]:
         """Returns the locks to hold during the fork, so that the child inherits no half-changed state."""
-        ...
 
     def at_fork(self) -> None:
         """The process forks now, and all locks are held."""
-        ...
 
     def after_fork(self) -> None:
         """Called in the child after the fork."""
-        ...
 
 
 def _cleared_in_children() -> MutableSequence[int]:

@@ -37,11 +37,9 @@ class Closable(Protocol):
     @property
     def running(self) -> bool:
         """Whether the node's network is up."""
-        ...
 
     def close(self, timeout: float) -> None:
         """Close the node within `timeout` seconds."""
-        ...
 
 
 # For each module name and file: the code object of the module's top level, and the nodes that it has made. If another

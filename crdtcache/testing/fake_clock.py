@@ -6,8 +6,6 @@ from datetime import datetime
 from crdtcache.config.times_and_sizes import Seconds, moment_ms, span_ms
 from crdtcache.core.clock import Reading
 
-__all__ = ["FakeClock"]
-
 
 class FakeClock:
     """A clock for `Node(clock=...)` that a test moves by `tick`.

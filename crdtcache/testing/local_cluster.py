@@ -39,8 +39,6 @@ from crdtcache.process.wait import await_until, wait_until
 from crdtcache.testing.fake_clock import FakeClock
 from crdtcache.testing.proxy import Relay
 
-__all__ = ["LocalCluster", "Place"]
-
 type Place = Node[Any, Any] | int | str
 """Selects nodes of a `LocalCluster`: a node, its index, its name, or a region for all nodes in it."""
 

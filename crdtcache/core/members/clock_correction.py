@@ -28,8 +28,6 @@ from typing import NamedTuple
 from crdtcache.core.clock import MS, Reading
 from crdtcache.core.order import slow_clock_ms
 
-__all__ = ["ClockOffset", "Correction", "offset_of", "plausible"]
-
 _EARLIEST_MS, _LATEST_MS = 1_600_000_000_000, 1 << 46
 
 

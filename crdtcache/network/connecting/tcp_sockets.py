@@ -137,11 +137,9 @@ class Transport(Protocol):
 
     async def bind(self, listen: str, *, local: bool, exposed: str, share: bool = False) -> Listening:
         """Listen as `listen` says. If the port is taken, use another one if `share` allows it. Raises `ConfigError`."""
-        ...
 
     async def call(self, address: str, timeout_s: float, limiter: trio.CapacityLimiter) -> trio.abc.Stream | str:
         """A connection to `address`, or the reason why there is none."""
-        ...
 
 
 REPLACEMENT: ContextVar[Transport | None] = ContextVar("transport", default=None)

@@ -2,8 +2,6 @@
 
 from collections.abc import Iterable
 
-__all__ = ["Pairs", "between"]
-
 Pairs = tuple[tuple[int, int], ...]
 
 

@@ -2,8 +2,6 @@
 
 from collections.abc import Callable, Iterable
 
-__all__ = ["fewer"]
-
 
 def fewer[Item](items: Iterable[Item], still_fails: Callable[[tuple[Item, ...]], bool]) -> tuple[Item, ...]:
     """Leave out ever smaller pieces, until no single item can go (ddmin, by complements only).

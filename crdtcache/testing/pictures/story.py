@@ -14,8 +14,6 @@ from typing import NamedTuple
 from crdtcache.testing.pictures.chart import TOP, VALUE_COLOURS, fitted, legend, short, width_of
 from crdtcache.testing.pictures.svg import WIDTH, Drawing
 
-__all__ = ["Lane", "Span", "story"]
-
 _MOST_KEYS = 3
 _MOST_LINES = 16  # of one track; further labels are only in the tips of their bars
 _MOST_TIP = 500  # characters

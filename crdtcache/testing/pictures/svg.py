@@ -16,8 +16,6 @@ import re
 from functools import cache
 from html import escape
 
-__all__ = ["COLOURS", "LEFT", "LEVELS", "RIGHT", "WIDTH", "Drawing", "printable", "style"]
-
 WIDTH, LEFT, RIGHT = 900, 96, 210
 """The width of every drawing in px, and the margins for labels. They are equal, so that all time axes are aligned."""
 
