@@ -58,6 +58,7 @@ HINTS = {
     "second-late-invalidation-unnoticed": 25,
     "fill-survives-its-pattern": 18,
     "session-is-a-fill": 77,
+    "election-ignores-concurrent-writes": 23,
 }
 
 

@@ -9,7 +9,7 @@ from crdtcache import NoAnswer
 from tests.swarm import web
 from tests.swarm.entry_points import django_cache
 from tests.swarm.tours.guide import SPREAD_S, node, sessions
-from tests.swarm.tours.needs import on
+from tests.swarm.tours.needs import after, on
 
 _QUICK_S = 0.05
 
@@ -155,6 +155,19 @@ def partition_ttl_stops_waiting_for_a_member_that_has_ended(tour):
         tour.here.get(role(1))
         sleep(1.3)
     tour.expect(tour.database.queries, 1)
+
+
+@after(partition_ttl_stops_waiting_for_a_member_that_has_ended)
+def an_add_has_one_winner_if_an_ack_overtakes_its_rival(tour):
+    """The link of the rivals has just broken. The third host passes an ack on before it passes on the later `add`."""
+    for later_s in 0.005, 0.01, 0.015, 0.02:
+        claim = node.add(f"{tour.key}-{later_s}", 1)
+        tour.fault("reject", tour.there.host, 1, towards=tour.here.host)
+        sleep(0.01)
+        first = tour.meanwhile(tour.here.task, claim)
+        sleep(later_s)
+        tour.expect(tour.there.task(claim) + first.result(), 1)
+        tour.recover()
 
 
 @on(2, "eu")
