@@ -2,6 +2,7 @@
 
 A mutant is one small mistake in a function. It is caught if a test or a simulated run fails or hangs with it. A
 survivor needs a test, or its code is not needed, or it changes no behaviour: read each one.
+`mutation_harmless.txt` lists those of the last kind with their reasons, and they are left out.
 
 All drawn mutants are compiled into the modules at import, each behind a switch. A first pass notes which tests reach
 which switch. Then a forked child turns one switch on and runs only those tests, so most mutants take under a second.
@@ -23,8 +24,8 @@ import resource
 import signal
 import sys
 import time
-from collections import defaultdict
-from collections.abc import Callable, Iterator
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
 from importlib.machinery import SourceFileLoader
@@ -40,6 +41,7 @@ ROOT = Path(__file__).parents[1]
 OPPOSITES = [(ast.Lt, ast.GtE), (ast.LtE, ast.Gt), (ast.Eq, ast.NotEq), (ast.In, ast.NotIn), (ast.Is, ast.IsNot)]
 OPPOSITES += [(ast.Add, ast.Sub)]
 SWAPS = dict(OPPOSITES) | {second: first for first, second in OPPOSITES}
+HARMLESS = ROOT / "tests/mutation_harmless.txt"
 NEEDS_SERVER = frozenset({"postgres", "mariadb"})  # fixtures that would start one for each test
 MOST_BYTES = 4_000_000_000  # a mutant may fill a list for ever
 
@@ -60,6 +62,10 @@ class Mutant(NamedTuple):
     change: Change
     #: It has no line number, so it outlasts changes of other functions.
     name: str
+
+    @property
+    def full_name(self) -> str:
+        return f"{self.path.name} {self.name}"
 
 
 def wrong_conditions(node: ast.AST, *, is_test: bool) -> Iterator[Change]:
@@ -241,11 +247,23 @@ def is_sound(scenario: str, seed: int) -> bool:
     return not one(scenario, seed).violation
 
 
-def caught_in(log: str) -> set[tuple[str, str]]:
-    """The file and the name of each mutant that an earlier run has caught wherever it occurs."""
-    verdicts = re.findall(r"^(\S+):\d+ (.*)\n    (caught|SURVIVED)", log, re.MULTILINE)
-    survivors = {(path, name) for path, name, verdict in verdicts if verdict == "SURVIVED"}
-    return {(path, name) for path, name, _ in verdicts} - survivors
+def numbered(found: Iterable[Mutant]) -> Iterator[Mutant]:
+    """The same mutants with names that differ, even if a function has one condition twice."""
+    counts: Counter[str] = Counter()
+    for mutant in found:
+        counts[mutant.name] += 1
+        yield mutant if counts[mutant.name] == 1 else mutant._replace(name=f"{mutant.name} ({counts[mutant.name]})")
+
+
+def caught_in(logs: list[Path]) -> set[str]:
+    """The names of the mutants that earlier runs have caught."""
+    text = "".join(log.read_text() for log in logs)
+    return {f"{file} {name}" for file, name in re.findall(r"^\S+/(\S+):\d+ (.*)\n    caught", text, re.MULTILINE)}
+
+
+def harmless_names() -> set[str]:
+    """The names of the mutants that change no behaviour."""
+    return {line.strip() for line in HARMLESS.read_text().splitlines() if line.startswith(" ")}
 
 
 def main() -> int:
@@ -257,19 +275,26 @@ def main() -> int:
     parser.add_argument("--conditions", action="store_true", help="mutate only conditions")
     parser.add_argument("--count", type=int, default=sys.maxsize, help="mutants, drawn at random; default: all")
     parser.add_argument("--seed", type=int, default=0)
-    parser.add_argument("--after", type=Path, metavar="LOG", help="leave out the mutants that this output has caught")
+    parser.add_argument("--after", type=Path, nargs="+", default=[], metavar="LOG", help="skip what these runs caught")
     parser.add_argument("--seeds", type=int, default=1, help="simulated runs of each scenario of the subject")
     parser.add_argument("--budget", type=float, default=60, help="seconds after which a mutant has survived")
     given = parser.parse_args()
     subject = SUBJECTS[given.subject]
     paths = [path for pattern in given.files or subject.files for path in sorted((ROOT / "crdtcache").glob(pattern))]
     trees = {path.relative_to(ROOT): ast.parse(path.read_bytes()) for path in paths}
-    possible = [mutant for path, tree in trees.items() for mutant in mutants(path, tree, conditions=given.conditions)]
+    found = [
+        mutant for path, tree in trees.items() for mutant in numbered(mutants(path, tree, conditions=given.conditions))
+    ]
+    harmless = harmless_names()
+    possible = [mutant for mutant in found if mutant.full_name not in harmless]
     sample = random.Random(given.seed).sample(possible, min(given.count, len(possible)))
-    caught = caught_in(given.after.read_text()) if given.after else set()
-    switches = Switches(dict(enumerate(mutant for mutant in sample if (str(mutant.path), mutant.name) not in caught)))
+    caught = caught_in(given.after)
+    switches = Switches(dict(enumerate(mutant for mutant in sample if mutant.full_name not in caught)))
     switches.install(trees)
-    print(f"{len(switches.drawn)} mutants to try, of {len(possible):,}", flush=True)
+    print(
+        f"{len(switches.drawn)} mutants to try, of {len(possible):,}; {len(found) - len(possible)} more are harmless",
+        flush=True,
+    )
     hunt = Hunt(switches, subject, given)
     tests = [str(ROOT / "tests" / name) for name in given.tests or subject.tests]
     pytest.main(["-qs", "--tb=no", "--assert=plain", "-p", "no:cacheprovider", "-m", subject.marks, *tests], [hunt])

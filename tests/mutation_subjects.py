@@ -23,6 +23,9 @@ SUBJECTS = {
         ["runtime/waits/confirmed_add.py", "cache/adding.py", "cache/local_add.py"],
         [
             "unit/runtime/test_election.py",
+            "unit/runtime/test_election_steps.py",
+            "unit/runtime/test_elected_calls.py",
+            "unit/runtime/test_voters.py",
             "unit/cache/test_counting.py",
             "unit/cache/test_lock_elections.py",
             "unit/cache/test_locks_of_regions.py",
