@@ -14,7 +14,12 @@ def blocking[A: Adapter, **P, T](body: Callable[Concatenate[A, P], StepsTo[T]]) 
 
     @wraps(body)
     def method(self: A, /, *args: P.args, **kwargs: P.kwargs) -> T:
-        return self._run(body(self, *args, **kwargs))
+        try:
+            return self._run(body(self, *args, **kwargs))
+        except RuntimeError as error:  # a generator turns the `StopIteration` of a user's function into this
+            if isinstance(error.__cause__, StopIteration):
+                raise error.__cause__ from None
+            raise
 
     return method
 

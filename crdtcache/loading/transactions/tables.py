@@ -27,11 +27,13 @@ from crdtcache.core.order import Moment
 from crdtcache.errors import ArgumentTypeError, EncodeError
 from crdtcache.loading.keys.releases import OWN
 from crdtcache.loading.loader_api import LoaderApi
+from crdtcache.loading.results import awaited
 from crdtcache.loading.runs import Run, conclusions, running
 from crdtcache.loading.transactions.sql import first_word, may_write, traits_of
 from crdtcache.loading.transactions.tracking import Transaction, log
 from crdtcache.process import request_scope
 from crdtcache.values.registry import is_result
+from crdtcache.values.tag_envelope import TagVersions
 
 type RowTags = Callable[[Any], Iterable[str]]
 #: The user's tags for one state of a row. They are empty if the row does not exist, and None if they are unknown.
@@ -91,9 +93,13 @@ class DeclaredTable:
         cache = self.cache()
         if cache is not None and is_result.get():
             raise EncodeError("it queries a table of invalidate_on_commit while it is stored: use list(queryset)")
-        loads = [run for run in running() if run.is_load and run.cache is cache]
-        if (reader := loads[-1] if loads else request_scope.current()) is not None:
-            _read_by.setdefault(reader, set()).add(self)
+        for run in reversed(running()):
+            if run.cache is cache and (run.is_load or isinstance(run, DefaultRun)):
+                _read_by.setdefault(run, set()).add(self)
+                if run.is_load:
+                    return
+        if (request := request_scope.current()) is not None:
+            _read_by.setdefault(request, set()).add(self)
 
     def tag_for(self, run: Run) -> str:
         """The tag for the results of `run`, which has read the table."""
@@ -212,6 +218,23 @@ class DeclaredTables:
         ]
 
 
+class DefaultRun(Run):
+    """Runs the default of a framework's `get_or_set`. As on Redis, its lookups are no parts of the value."""
+
+    is_load = False
+
+    async def await_(self) -> None:
+        """Run the default, which may be a plain function."""
+        self._produce = awaited(self._produce)
+        await super().await_()
+
+    def tag_versions(self) -> TagVersions:
+        """Those for the value. It has none unless the default or a cached function in it has read a declared table."""
+        learned = tuple(self.learned or ())
+        has_table = self in _read_by or any(str(key).startswith(PREFIX + _TABLE) for key, _, _ in learned)
+        return learned if has_table else ()
+
+
 def may_be_loading() -> bool:
     """Whether what the caller reads may become part of a cached result or page."""
     return bool(running()) or request_scope.RequestScope.notes_results or is_result.get()
@@ -219,7 +242,7 @@ def may_be_loading() -> bool:
 
 def _add_table_tags(run: Run) -> None:
     """It is done at the end of `run`, because the function may add a tag of its own after its query."""
-    tables = _read_by.pop(run, set())
+    tables = {*_read_by.get(run, ())}
     if run.is_page and (request := request_scope.current()) is not None:
         tables.update(each for each in tuple(_read_by.get(request, ())) if each.cache() is run.cache)
     if tables:

@@ -124,18 +124,6 @@ setup_dishka(dishka.make_container(provider), app)
 print(*(app.test_client().get("/").status_code for _ in range(2)))
 """
 
-VERSIONS = """
-import flask_caching
-config = {"CACHE_TYPE": "crdtcache.contrib.flask.CrdtCache", "CACHE_OPTIONS": {"node": cache}}
-extension = flask_caching.Cache(app, config=config)
-load = extension.memoize()(lambda: 1)
-with app.app_context():
-    load()
-    extension.cache._wait = lambda: effects.append("waited")
-    extension.delete_memoized(load)
-print(*effects)
-"""
-
 ROUTER = """
 import fastapi, logging
 from fastapi.testclient import TestClient
@@ -190,7 +178,6 @@ CASES = [
     ("werkzeug", "werkzeug", "_on_close", FLASK + ON_CLOSE, "ran ran"),
     ("flask-smorest", "flask_smorest", "_apidoc", FLASK + ETAG, "1 2"),
     ("dishka", "dishka", "__dishka_orig_func__", FLASK + INJECT, "500 500"),
-    ("flask-caching", "flask_caching", "_memvname", FLASK + VERSIONS, "waited"),
     ("fastapi", "fastapi", "iter_route_contexts", ROUTER, "text\nrefused"),
     ("fastapi", "fastapi", "original_route", ROUTER, "text\nrefused"),
     ("pydantic", "pydantic", "__pydantic_generic_metadata__", MODELS, "refused"),

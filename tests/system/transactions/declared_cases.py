@@ -167,6 +167,46 @@ def django_reads():
         shop.Label.objects.create()
 
 
+def django_get_or_set():
+    from django.core.cache import cache
+    from django.db import transaction
+
+    def add():
+        Product.objects.create(shop_id=1)
+
+    def stale():
+        count = Product.objects.count()
+        add()
+        return count
+
+    reads = {
+        "query": lambda: cache.get_or_set("query", Product.objects.count),
+        "part": lambda: cache.get_or_set("part", lambda: len(shop.cached_of_shop(1))),
+        "nested": lambda: cache.get_or_set("nested", lambda: cache.get_or_set("query", Product.objects.count)),
+        "awaited": lambda: len(asyncio.run(cache.aget_or_set("awaited", Product.objects.all()))),
+        "endless": lambda: cache.get_or_set("endless", Product.objects.count, None),
+    }
+    for key, read in reads.items():
+        for _ in range(2):
+            before = read()
+            assert key in cache, key
+            add()
+            assert read() == before + 1, key
+    assert cache.get_or_set("raced", stale) + 1 == cache.get_or_set("raced", Product.objects.count)
+    with transaction.atomic():
+        add()
+        cache.get_or_set("undone", Product.objects.count)
+        transaction.set_rollback(True)
+    assert "undone" not in cache
+    cache.set("other", 1)
+    cache.get_or_set("copy", lambda: cache.get("other"))
+    cache.delete("other")
+    add()
+    assert cache.get("copy") == 1
+    with pytest.raises(StopIteration):
+        cache.get_or_set("none", iter(()).__next__)
+
+
 def django_locks():
     from django.core.cache import cache
 

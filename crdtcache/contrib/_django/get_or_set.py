@@ -1,0 +1,96 @@
+"""Stores the default of Django's `get_or_set`, unless its key was written, deleted or cleared since the miss.
+
+Decision: an election stores the value, and no fill. Two processes may fill a key at once, and the later fill replaces
+the earlier one after its caller has returned. The callers would get two codes, of which only one is accepted later.
+An election is not dated at the miss, so its winner checks once more for a delete since then.
+"""
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from crdtcache.cache.tags import VOID
+from crdtcache.cache.waiting_writes import Encoded
+from crdtcache.config.times_and_sizes import MISSING
+from crdtcache.context_variables import assigned
+from crdtcache.contrib.adapter import Adapter, is_over
+from crdtcache.core.order import Moment, was_set
+from crdtcache.loading.runs import inherit
+from crdtcache.loading.transactions.key_calls import note_entry
+from crdtcache.loading.transactions.tables import DefaultRun
+from crdtcache.loading.transactions.tracking import still_open
+from crdtcache.process.steps import StepsTo, either
+from crdtcache.process.wait import now
+from crdtcache.values.pickled import in_use
+from crdtcache.values.tag_envelope import TagVersions, wrap
+
+
+class DefaultStore(Adapter):
+    """A part of `crdtcache.contrib.django.CrdtCache`."""
+
+    def _after_miss(self, key: str, produce: Callable[[], Any], ttl: float | None) -> StepsTo[Any]:
+        """Run `produce`, and offer its result. Returns the value that has won."""
+        internals = self._first_use.internals
+        began = yield from internals.with_entries(key, partial(internals.begin_load, key))
+        run = self._run_of(produce)
+        with assigned(in_use, None):  # it may use other caches
+            yield run
+        inherit(internals.loads, tuple(run.learned or ()), run.until_ms)
+        if run.error is not None:
+            raise run.error
+        if run.has_locked or is_over(ttl):
+            return run.result
+        tag_versions = run.tag_versions()
+        has_changed = partial(internals.has_changed, key, began)
+        is_outdated = VOID in tag_versions or (yield from internals.with_entries(key, has_changed))
+        ttl = self._shortened(ttl)
+        copy = None
+        if not is_outdated:
+            encode = partial(self._encoded, key, run.result, ttl, tag_versions)
+            copy = yield from internals.with_entries(key, encode, [tag for tag, _, _ in tag_versions])
+        if copy is not None and (yield from self._add(key, copy, ttl, may_be_lock=False, unless=has_changed)):
+            yield from self._decided(key, partial(self._keep_unless_outdated, key, began))
+            return run.result
+        found = yield from either(self._get, self._aget, key, MISSING)
+        if found is not MISSING:
+            return found
+        if copy is not None:
+            yield from self._decided(key, partial(self._replace_unusable, key, copy, ttl, began))
+        elif is_outdated:
+            internals.note_fill(key, is_stored=False)
+        return run.result
+
+    def _run_of(self, produce: Callable[[], Any]) -> DefaultRun:
+        """A transaction may read from a snapshot. So the changes of tables count from its first statement."""
+        loads = self._first_use.internals.loads
+        snapshots = [each.began_s for each in still_open() if each.began_s is not None]
+        began = loads.changes.ago(int(1_000 * (now() - min(snapshots))) + 1) if snapshots else loads.changes.now()
+        return DefaultRun(loads, "get_or_set", produce, [], began, now())
+
+    def _encoded(self, key: str, value: Any, ttl: float | None, tag_versions: TagVersions) -> Encoded | None:
+        """The stored form of `value`, whose tags now last as long. None if it is too large, or a tag has ended."""
+        loads = self._first_use.internals.loads
+        converter = loads.converter
+        with self._storing(key):
+            stored = converter.encoded(self._prepared(key, value), key=key, tag_versions=tag_versions)
+            if loads.settle(tag_versions, None if ttl is None else int(1_000 * ttl), 0):
+                expires_at = converter.expiry(ttl, None, loads.now_ms())
+                return Encoded(wrap(stored, tag_versions) if tag_versions else stored, expires_at)
+        return None
+
+    def _keep_unless_outdated(self, key: str, began: Moment) -> None:
+        """Delete the value of an `add` if an invalidation arrived just before it. One that arrives later beats it."""
+        internals = self._first_use.internals
+        if not internals.has_changed(key, began):
+            note_entry(internals.loads, key, is_copy=True)
+        elif (entry := internals.loads.reader.visible(key)) is None or not was_set(entry):
+            self._first_use.node().delete(key)
+            internals.note_fill(key, is_stored=False)
+
+    def _replace_unusable(self, key: str, copy: Encoded, ttl: float | None, began: Moment) -> None:
+        """Let `copy` replace an entry of `key` that is unreadable, too old or evicted everywhere."""
+        internals = self._first_use.internals
+        # In an outage, the entry may only be hidden.
+        is_unusable = internals.lookups.is_sure(strict=False) and self._first_use.node().version(key) is not None
+        if is_unusable and internals.end_load(key, copy.stored, ttl, began):
+            note_entry(internals.loads, key, is_copy=True)
