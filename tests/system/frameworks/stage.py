@@ -25,6 +25,9 @@ _FAILED_FLUSH = re.compile(
     r"Exception ignored in sys.unraisablehook.*\nTraceback.*\n(  .*\n)+OSError: the changes .* reached nobody\n"
 )
 
+# A server that preloads its app forks beside the threads of a node, which starts anew in the child.
+_WARNINGS = "error,ignore:This process (pid=:DeprecationWarning:gunicorn.arbiter"
+
 
 class Host:
     """`python -m` what `command` says, in a group of processes of its own as a terminal has it; "PORT" is free."""
@@ -32,7 +35,7 @@ class Host:
     def __init__(self, command: Iterable[str], *, folder: Path, peers: str = "none", **variables: str) -> None:
         self.port = free_port()
         environment = {name: text for name, text in os.environ.items() if not name.startswith(("CRDTCACHE_", "COV"))}
-        environment |= {"PYTHONDEVMODE": "1", "PYTHONWARNINGS": "error", "CRDTCACHE_CLUSTER": f"hosts-{self.port}"}
+        environment |= {"PYTHONDEVMODE": "1", "PYTHONWARNINGS": _WARNINGS, "CRDTCACHE_CLUSTER": f"hosts-{self.port}"}
         environment |= {"CRDTCACHE_PEERS": peers, "CRDTCACHE_LISTEN": "127.0.0.1:0", **variables}
         # gunicorn closes neither its sockets nor the files by which its workers say that they live, and a worker of
         # uvicorn not the standard input that it opens anew.
