@@ -17,7 +17,8 @@ from uuid import UUID
 
 from crdtcache.cache.tags import PREFIX, tag_keys
 from crdtcache.core.entry import is_own_tag
-from crdtcache.errors import ArgumentTypeError
+from crdtcache.errors import ArgumentTypeError, ConfigError
+from crdtcache.process.lost_variables import follow_dependencies, lost_values
 
 MARK: Final = "\x1f#"
 #: The tenant in a key or tag. Only a version may follow it.
@@ -37,6 +38,8 @@ class Tenants:
 
     def __init__(self, current: Callable[[], object] | None = None) -> None:
         self.current = current
+        if current is not None:
+            follow_dependencies()
 
     def suffix(self, reads: set[str] | None = None) -> str:
         """The end of the current tenant's keys and tags; "" outside any. Raises what the user's function raises.
@@ -47,6 +50,13 @@ class Tenants:
             return ""
         with read_for_tenant.set(set() if reads is None else reads):
             name = self.current()
+            for variable, value in lost_values():
+                with variable.set(value):
+                    if self.current() != name:
+                        raise ConfigError(
+                            f"a `def` dependency has chosen the tenant in {variable.name!r}, but FastAPI runs it in a "
+                            "copy of the context, so all tenants would share their results; make it an `async def`"
+                        )
         if name is None:
             return ""
         if not isinstance(name, str | int | UUID):

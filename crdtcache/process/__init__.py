@@ -7,6 +7,6 @@
   uWSGI.
 - The system: `clocks`, `files`, the `socket_folder` of a host, `socket_owner`, and `platforms`
   for all that differs between systems.
-- Web requests: `request_hooks` sees them begin and end, `request_scope` knows the one that the caller serves, and
-  `own_writes` what it has changed.
+- Web requests: `request_hooks` sees them begin and end, `request_scope` knows the one that the caller serves,
+  `own_writes` what it has changed, and `lost_variables` what its dependencies have set in vain.
 """

@@ -251,3 +251,52 @@ def test_a_writer_that_closes_over_a_session_stores_for_other_functions():
     session, cache = needed("sqlalchemy.orm").Session(), Node()
     cache.writes("owner")(lambda: session and "saved")()
     assert cache.cached(key="owner")(lambda: "loaded")() == "saved"
+
+
+def app_that_chooses(cache, row, kind):
+    fastapi, httpx = needed("fastapi"), needed("httpx")
+    other = ContextVar("other", default=None)
+
+    def returns(name: str):
+        tenant.set(name)
+
+    def yields(name: str):
+        tenant.set(name)
+        yield
+
+    async def awaits(name: str):
+        tenant.set(name)
+
+    def sets_another(name: str):
+        other.set(name)
+        with tenant.set(name):
+            pass
+
+    app, cached = fastapi.FastAPI(), cache.cached(ttl=60)(row)
+    choices = {each.__name__: fastapi.Depends(each) for each in (returns, yields, awaits, sets_another)}
+
+    @app.get("/{name}", dependencies=[choices[each] for each in kind.split()])
+    def route():
+        return cached(1)
+
+    async def get(name):
+        async with httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://shop") as client:
+            return (await client.get(f"/{name}")).json()
+
+    return lambda name: asyncio.run(get(name))
+
+
+@pytest.mark.parametrize("kind", ["returns", "yields"])
+def test_a_tenant_that_a_dependency_of_fastapi_chooses_in_its_thread_is_refused(cache, row, runs, kind):
+    with pytest.raises(ConfigError, match="make it an `async def`"):
+        app_that_chooses(cache, row, kind)("acme")
+    assert not runs
+
+
+@pytest.mark.parametrize(
+    ("kind", "seen"), [("awaits returns", "acme"), ("yields awaits", "acme"), ("sets_another", None)]
+)
+def test_a_dependency_that_loses_no_tenant_is_served(cache, row, runs, kind, seen):
+    get = app_that_chooses(cache, row, kind)
+    assert [get("acme"), get("acme")] == [f"1 of {seen}"] * 2
+    assert runs == [seen]

@@ -1,0 +1,58 @@
+"""Notices the context variables that a `def` dependency of FastAPI sets.
+
+FastAPI runs such a dependency in a copy of the request's context, so the route never sees the new values.
+"""
+
+import functools
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from contextvars import ContextVar, copy_context
+from typing import Any, Final
+from weakref import WeakKeyDictionary
+
+from crdtcache.process import request_scope
+from crdtcache.process.import_hooks import imported, when_imported
+
+#: For each request, the variables that its dependencies have set, with their values before and after.
+_changes: Final[WeakKeyDictionary[object, list[tuple[ContextVar[Any], Any, Any]]]] = WeakKeyDictionary()
+
+
+def lost_values() -> list[tuple[ContextVar[Any], Any]]:
+    """Each variable that a dependency of the caller's request has set in vain, with the value that was lost."""
+    changes = _changes.get(scope, ()) if _changes and (scope := request_scope.current()) else ()
+    return [(variable, after) for variable, before, after in changes if variable.get(None) is before]
+
+
+@functools.cache
+def follow_dependencies() -> None:
+    """Watch the dependencies from now on."""
+    when_imported("fastapi.dependencies.utils", _patch)
+
+
+def _patch() -> None:
+    solver = imported("fastapi.dependencies.utils")
+    run, enter = solver.run_in_threadpool, solver.contextmanager_in_threadpool
+    solver.run_in_threadpool = lambda call, /, **values: run(_watched, functools.partial(call, **values))
+    solver.contextmanager_in_threadpool = lambda manager: enter(_WatchedManager(manager))
+
+
+def _watched[T](call: Callable[[], T]) -> T:
+    before = copy_context()
+    result = call()
+    for variable, value in copy_context().items():
+        if value is not before.get(variable) and (scope := request_scope.current()):
+            _changes.setdefault(scope, []).append((variable, before.get(variable), value))
+    return result
+
+
+class _WatchedManager:
+    """A dependency with `yield`."""
+
+    def __init__(self, manager: AbstractContextManager[object]) -> None:
+        self._manager = manager
+
+    def __enter__(self) -> object:
+        return _watched(self._manager.__enter__)
+
+    def __exit__(self, *failure: Any) -> bool | None:
+        return self._manager.__exit__(*failure)
