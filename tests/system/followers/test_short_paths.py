@@ -49,7 +49,7 @@ def close_paths_of_writes(patches):
         return state.change(lambda reading: state.backend.put(key, stored, expires_at, reading), None)
 
     patches.setattr(NodeState, "write", write)
-    patches.setattr(Writer, "_presence_in_shared_memory", lambda *_: None)
+    patches.setattr(Writer, "_presences_here", lambda _, keys: [None] * len(keys))
     patches.setattr(follower.Follower, "add_uncached", lambda *_: None)
     patches.setattr(follower, "LEAST_BATCH", 1_000)
 
