@@ -2,7 +2,7 @@
 
 import pytest
 
-from crdtcache.followers.connection import Connection
+from crdtcache.runtime.views.at_upstream import AtUpstream
 from tests.system.followers.support import led
 
 pytestmark = pytest.mark.usefixtures("long_timeouts")
@@ -18,8 +18,8 @@ ITEMS = {str(number): number for number in range(600)}
     "read", [lambda it: dict(it.items()), lambda it: it.get_many(ITEMS)], ids=["items", "get_many"]
 )
 def test_no_key_is_asked_for_alone(read, namespace, maxsize, monkeypatch):
-    alone, ask = [], Connection.ask
-    monkeypatch.setattr(Connection, "ask", lambda line, key, **how: alone.append(key) or ask(line, key, **how))
+    alone, ask = [], AtUpstream.ask
+    monkeypatch.setattr(AtUpstream, "ask", lambda line, key, **how: alone.append(key) or ask(line, key, **how))
     with led(maxsize=maxsize) as (replica, follower):
         namespace(replica).update(ITEMS)
         assert read(namespace(follower)) == ITEMS

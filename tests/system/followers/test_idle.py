@@ -3,9 +3,9 @@
 import threading
 
 from crdtcache.followers import driver
-from crdtcache.followers.connection import Connection
 from crdtcache.followers.driver import FollowerDriver
 from crdtcache.node import assembly_of
+from crdtcache.runtime.views.at_upstream import AtUpstream
 from tests.system.followers.support import eventually, led
 
 
@@ -33,8 +33,8 @@ def test_a_lookup_that_reads_a_notice_for_the_loop_wakes_it(monkeypatch):
 
 
 def test_a_known_miss_needs_no_connection_and_ends_with_a_write(monkeypatch):
-    asked, ask = [], Connection.ask
-    monkeypatch.setattr(Connection, "ask", lambda line, key, **how: asked.append(key) or ask(line, key, **how))
+    asked, ask = [], AtUpstream.ask
+    monkeypatch.setattr(AtUpstream, "ask", lambda line, key, **how: asked.append(key) or ask(line, key, **how))
 
     def misses_without_asking():
         asked.clear()
