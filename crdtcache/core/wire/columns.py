@@ -17,20 +17,24 @@ from crdtcache.core.entry import DEAD, GHOST, LIVE, LOADING, STAMP, TOUCH, TOUCH
 from crdtcache.core.value_bytes import announced
 from crdtcache.core.wire.fields import FrameError, Limits, as_keys, as_list, as_number, as_numbers, as_origin, as_pair
 from crdtcache.core.wire.messages import Delta, ItemColumns
+from crdtcache.core.wire.regional import exported
 
 _SIZED: frozenset[type[Any]] = frozenset((str, bytes, Packed))
 _VALUES = _SIZED | {int, float, bool, type(None)}
 _STAMP = itemgetter(STAMP)
 
 
-def encode_delta(part: Delta) -> tuple[object, ...]:
-    """The fields of a delta. Flags that are false are left out at the end."""
+def encode_delta(part: Delta, region: str) -> tuple[object, ...]:
+    """The fields of a delta for a member in `region`. Flags that are false are left out at the end."""
     items = ItemColumns.of(part.items)
+    entries = items.entries
+    if tuple in map(type, items.keys):  # only such a key can have a regional value (H1)
+        entries = [exported(key, entry, region) for key, entry in zip(items.keys, entries, strict=True)]
     # Only unusual items, such as a key that was written several times, need their stamps sent. For all others, the
     # receiver takes `first` and `latest` from the entry's version.
     odd = [(i, *span) for i, span in items.odd.items()] if items.odd else ()
     flags = part[7 : 9 + part.near] if part.ack else (True,) if part.gateway else ()
-    return *part[:6], items.keys, encode_entries(items.entries), odd, *flags
+    return *part[:6], items.keys, encode_entries(entries), odd, *flags
 
 
 def encode_entries(entries: list[Entry]) -> tuple[object, ...]:

@@ -19,7 +19,7 @@ from typing import Any, Final, cast
 
 from crdtcache.core.entry import GHOST, LIVE, STATE, Entry, Key
 from crdtcache.core.entry import GUARD as GUARD  # noqa: PLC0414
-from crdtcache.core.wire.messages import Delta, ItemColumns, Message, Part, Push
+from crdtcache.core.wire.messages import Message, Part, Push
 
 ABSENT: Final = 255
 """The kind of a PART that says: the value is not here."""
@@ -59,18 +59,12 @@ def exported(key: object, entry: Entry, region: str) -> Entry:
 
 
 def restricted(message: Message, region: str) -> Message:
-    """`message` for a member in `region`, without the regional values of other regions."""
-    if message.__class__ is Delta:
-        items = ItemColumns.of(message.items)
-        if not _has_foreign(items.keys, region):
-            return message
-        entries = [exported(key, entry, region) for key, entry in zip(items.keys, items.entries, strict=True)]
-        return message._replace(items=ItemColumns(items.keys, entries, items.odd))
+    """`message` for a member in `region`, without the regional values of other regions. Not for a `Delta`."""
     if message.__class__ is Part or message.__class__ is Push:
         return message._replace(size=0, kind=ABSENT, data=b"") if is_foreign(message.key, region) else message
     # Filter any message that has an `entries` field, so that a future message type cannot leak regional values.
     pairs: Sequence[tuple[Key, Entry]] = getattr(message, "entries", ())
-    if not pairs or not _has_foreign([key for key, _ in pairs], region):
+    if not pairs or not has_regional([key for key, _ in pairs]):
         return message
     allowed = [(key, exported(key, entry, region)) for key, entry in pairs]
     return cast("Message", cast("Any", message)._replace(entries=allowed))
@@ -79,7 +73,3 @@ def restricted(message: Message, region: str) -> Message:
 def has_regional(keys: list[Key]) -> bool:
     """Whether a message with these keys depends on the region of its receiver."""
     return tuple in map(type, keys) and any(key_region(key) is not None for key in keys)
-
-
-def _has_foreign(keys: list[Key], region: str) -> bool:
-    return tuple in map(type, keys) and any(is_foreign(key, region) for key in keys)
