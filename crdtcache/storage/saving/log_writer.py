@@ -76,12 +76,20 @@ class LogWriter:
         self._accounted = Accounted(0, (0, 0), 0, [], [])  # of the last checkpoint
         self._context = b""  # the same, encoded
         self._number = 0  # of the last checkpoint
+        self._idle_at: int | None = None  # the count of all changes, if the last save had none to write
         keeper.room.begin(database.size)  # a migration may fill the disk before the first save
 
     @property
     def is_compacting(self) -> bool:
         """Whether a compaction is under way or due, so that the next save should follow at once."""
         return self._compaction is not None or self._is_compaction_due()
+
+    def is_idle(self) -> bool:
+        """Whether the last save had nothing to write, and the next one would have nothing either."""
+        if self._idle_at != self._replica.report.journal.replaced or self.is_compacting:
+            return False
+        with self._lock:
+            return not self._replica.persistence.unsaved(self._accounted.clear_version)
 
     def save_point(self) -> SavePoint:
         """How far the saves have got."""
@@ -134,6 +142,7 @@ class LogWriter:
         with self._lock:
             is_due = self._parts or self._replica.persistence.unsaved(self._accounted.clear_version)
             self._number = self._commits.take()
+            self._idle_at = None if is_due else self._replica.report.journal.replaced
         if is_due:
             self._has_changed = True
             self._commit(self._checkpoint({}))
