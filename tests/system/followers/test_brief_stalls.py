@@ -28,17 +28,23 @@ def holds(descriptors, data):
     return False
 
 
-@pytest.mark.parametrize("step", ["_sits_out_pause", "_receive"], ids=["before a turn", "within a turn"])
+@pytest.mark.parametrize("step", ["_serve", "_receive"], ids=["before a turn", "within a turn"])
 def test_a_write_that_has_come_during_the_stall_is_no_miss(monkeypatch, step):
     stalled, resumes = [], threading.Event()
     usual = getattr(server.Server, step)
 
-    def stalling(self, *args, **kwargs):
-        result = usual(self, *args, **kwargs)
+    def stall(self):
         if self._links and self._pump._readers and self._stalled_s == inf and not stalled:
-            self._turn_ns -= server._STALL_NS
+            self._stall_ns -= server._STALL_NS
             stalled.append(self)
             resumes.wait(LIMIT_S)
+
+    def stalling(self, *args, **kwargs):
+        if step == "_serve":
+            stall(self)
+        result = usual(self, *args, **kwargs)
+        if step == "_receive":
+            stall(self)
         return result
 
     with (
