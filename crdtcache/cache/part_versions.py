@@ -19,13 +19,15 @@ tag of the part's call, which the result has too, shows each invalidation.
 """
 
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final
 
 from crdtcache.cache.special_tag_versions import hash_of_names
 from crdtcache.core.entry import AS_OF, LIVE, ORIGIN, STAMP, STATE, VALUE, Entry, Key, is_tagged, value_hash
 from crdtcache.core.map.internal_keys import is_tag
 from crdtcache.core.order import Write, just_after, kind_of_write, stamp_hash, without_kind
-from crdtcache.values.tag_envelope import TagVersion, tag_versions_in, unwrap
+from crdtcache.errors import EncodeError
+from crdtcache.values.tag_envelope import TagVersion, TagVersions, unwrap
 
 _ABSENT: Final = 1  # a guard hides its value behind a tag version with 0
 _EIGHT_BYTES: Final = 1 << 63  # the C code reads only numbers of this size
@@ -65,6 +67,10 @@ def _is_loaded(entry: Entry) -> bool:
 
 def _hash_of(entry: Entry) -> int:
     """A 32-bit hash of a value and the names of its tags and parts. It leaves out their versions, which may change."""
-    value, tag_versions = entry[VALUE], tag_versions_in(entry)
-    digest, _ = value_hash(unwrap(value)[0] if tag_versions and is_tagged(value) else value)
+    value = entry[VALUE]
+    tag_versions: TagVersions = ()
+    if is_tagged(value):
+        with suppress(EncodeError):  # the lookup of this value reports the damage
+            value, tag_versions = unwrap(value)
+    digest, _ = value_hash(value)
     return ((digest ^ hash_of_names(tag_versions)) | _EIGHT_BYTES) >> 32

@@ -41,7 +41,7 @@ def depend_on_loads(source: Source, loads: Sequence[Load]) -> None:
         run.until_ms = min(run.until_ms, load.until_ms)
         run.longest_ms = min(run.longest_ms, load.longest_ms)
         if load.version is not None:
-            depend_on_result(run, source, load.key, load.version)
+            _depend_on_stored(run, source, load.key, load.version)
         elif run.is_page:  # a page is never stored without its parts
             run.unstored_part = source.rule.name
             run.has_stale_part |= load.is_old()
@@ -49,8 +49,19 @@ def depend_on_loads(source: Source, loads: Sequence[Load]) -> None:
             _depend_on_unstored(run, source, load)
 
 
-def depend_on_result(run: Run, source: Source, key: Hashable, version: tuple[int, int]) -> Entry | None:
-    """Make the result of `source` with this `key` and `version` a part of `run`. Returns its entry, if it is here."""
+def depend_on_hit(run: Run, source: Source, key: Hashable, version: tuple[int, int]) -> None:
+    """Make the result of `source` with this `key` and `version` a part of `run`. Only its entry tells its tags."""
+    cache, rule = source.cache, source.rule
+    entry = _depend_on_stored(run, source, key, version)
+    if entry is None or entry[STATE] != LIVE:
+        run.unstored_part = rule.name
+        run.learn((VOID,))
+    elif rule.partition_ms:
+        run.until_ms = min(run.until_ms, cache.partition.trusted_until_ms(key, version[0], rule.partition_ms))
+
+
+def _depend_on_stored(run: Run, source: Source, key: Hashable, version: tuple[int, int]) -> Entry | None:
+    """Returns the entry of the part, unless that has lost this `version`."""
     cache, rule = source.cache, source.rule
     own = cache.converter.as_key(key)
     entry = cache.reader.visible(key)
@@ -58,7 +69,7 @@ def depend_on_result(run: Run, source: Source, key: Hashable, version: tuple[int
         run.unstored_part = rule.name
         run.learn((VOID,))
         return None
-    run.depend_on(own, entry, rule.stale_ms)
+    run.depend_on(own, entry, rule.stale_ms, rule.lag_ms)
     if source.own_tags is not None or run.has_fallback:
         _add_call_tag(run, key)
     if rule.partition_ms:
@@ -66,7 +77,7 @@ def depend_on_result(run: Run, source: Source, key: Hashable, version: tuple[int
     if lag_ms := rule.lag_ms:
         in_cut_ms = inf if run.has_lag else cache.lag_after_cuts.for_whole_ms(lag_ms)
         run.until_ms = min(run.until_ms, in_cut_ms, cache.lag_after_cuts.of_value_ms(key, lag_ms))
-    return entry if entry[STATE] == LIVE else None
+    return entry
 
 
 def _add_call_tag(run: Run, key: Hashable) -> None:
