@@ -35,6 +35,7 @@ class RequestObjects:
 class RouteVisit(Visit):
     """A request to the route `function`, whose results `renderer` renders."""
 
+    if_none_match: str | None = None
     #: The response that the route has given to this request.
     _response: Any = None
 
@@ -118,12 +119,12 @@ class RouteVisit(Visit):
         if "session" in reads.attributes or (was_read and reads.attributes & _LEFT_BY_OTHERS):
             self.obstacle = READS_SESSION
 
-    def response(self, page: Page | None, if_none_match: str | None) -> Any:
+    def response(self, page: Page | None) -> Any:
         """The response with `page` and the headers that dependencies have set, or else the route's own response."""
         if page is None:
             self._response.headers.setdefault(*self.cache_headers()[0])
             return self._response
-        page = page.answering(if_none_match)
+        page = page.answering(self.if_none_match)
         headers = [*map(_encoded, page.headers + self.cache_headers())]
         if page.is_from_data and self._of_dependencies:
             headers = [(name.lower(), value) for name, value in self._of_dependencies] + headers
