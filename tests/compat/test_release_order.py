@@ -29,9 +29,8 @@ def test_the_changelog_has_each_release_and_begins_with_this_one():
 
 
 def test_the_changelog_names_the_commit_of_each_release():
-    commits = {
-        re.search(r"[\d.]+", name)[0]: commit.strip("`") for name, commit in rows("docs/changelog.md", "release")
-    }
+    listed = [*rows("docs/changelog.md", "release"), *rows("docs/archive/releases.md", "release")]
+    commits = {re.search(r"[\d.]+", name)[0]: commit.strip("`") for name, commit in listed}
     assert commits.items() >= RELEASES.items()
 
 
