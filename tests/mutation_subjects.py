@@ -41,8 +41,10 @@ SUBJECTS = {
         ["contrib/sessions.py", "contrib/_session_adapter.py", "contrib/_shared/*session*.py", "cache/save_order.py"],
         [
             "unit/contrib/test_sessions.py",
+            "unit/contrib/test_session_adapter.py",
             "unit/cache/test_saves.py",
-            "system/contrib/test_django_sessions.py",
+            "system/followers/test_extensions.py",
+            "system/followers/test_sessions.py",
             "system/contrib/test_final_sessions.py",
         ],
     ),
@@ -57,15 +59,21 @@ SUBJECTS = {
     ),
     "parts": Subject(
         ["loading/misses/parts.py", "cache/part_versions.py"],
-        ["unit/loading/test_parts.py", "unit/loading/test_nested_results.py", "unit/loading/test_nested_batches.py"],
+        [
+            "unit/loading/test_parts.py",
+            "unit/loading/test_nested_results.py",
+            "unit/loading/test_nested_batches.py",
+            "unit/loading/test_unstored_parts.py",
+            "unit/loading/test_lag_after_cuts.py",
+        ],
     ),
     "transactions": Subject(
         ["loading/transactions/*.py"],
         [
+            "unit/loading/transactions",
+            "unit/loading/test_fills.py",
             "system/transactions/test_connections.py",
             "system/transactions/test_deferred.py",
-            "system/transactions/test_following_by_default.py",
-            "system/transactions/test_invalidate_on_commit.py",
             "system/transactions/test_late_writes.py",
             "system/transactions/test_snapshots_and_clocks.py",
             "system/transactions/test_sqlalchemy.py",
