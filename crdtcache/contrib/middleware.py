@@ -128,15 +128,20 @@ class ReadYourWritesWSGI:
     `node`, it waits for the nodes of the adapters. In a process without adapters, it waits for each started node.
     """
 
+    _path: str | None = None  # that of the probe
+
     def __init__(
         self, app: Callable[..., Iterable[bytes]], node: Node[Any, Any] | None = None, timeout: Seconds = WAIT_S
     ) -> None:
         self._app = app
+        self._node = node
         self._nodes = _given_or(node, nodes_of_framework)
         self._wait_s = seconds(timeout)
 
     def __call__(self, environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
         """Serve one request."""
+        if self._path is not None and environ.get("PATH_INFO") == self._path:
+            return answer(self._node, all_nodes).to_wsgi(environ, start_response)
         files = _watch_files(environ)
         start = _HeldStart(start_response)
         with Writes(environ, self._nodes, self._wait_s) as writes:
@@ -223,15 +228,8 @@ class CrdtCacheWSGI(ReadYourWritesWSGI):
         path: str = PATH,
     ) -> None:
         super().__init__(app, node, timeout)
-        self._node = node
         self._nodes = _given_or(node, all_nodes)
         self._path = checked_path(path)
-
-    def __call__(self, environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
-        """Serve one request."""
-        if environ.get("PATH_INFO") == self._path:
-            return answer(self._node, all_nodes).to_wsgi(environ, start_response)
-        return super().__call__(environ, start_response)
 
 
 def _wait_or_close(writes: Writes, body: Iterable[bytes], *, has_begun: bool) -> bool:
