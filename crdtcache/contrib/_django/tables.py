@@ -109,7 +109,6 @@ def _execute(execute: Callable[..., object], sql: object, parameters: Any, many:
 
 def _remember_loads(model: Any) -> None:
     from_db = model.from_db.__func__
-    refresh = model.refresh_from_db
     get_state = model.__getstate__
     last_query: tuple[Any, LoadMoments] = None, {}  # all rows of a query share one list of names, and so one moment
 
@@ -126,11 +125,6 @@ def _remember_loads(model: Any) -> None:
         row._state.crdtcache_loaded = query[1], names, values
         return row
 
-    @functools.wraps(refresh)
-    def refreshing(row: Any, *args: Any, **kwargs: Any) -> None:
-        refresh(row, *args, **kwargs)
-        _remember(row, row._state.db, args[1] if len(args) > 1 else kwargs.get("fields"))
-
     def without_load(row: Any) -> Any:
         state = get_state(row)
         vars(state["_state"]).pop(_LOADED, None)  # a copy from the cache may be of any age
@@ -138,25 +132,21 @@ def _remember_loads(model: Any) -> None:
 
     vars(remembering)["crdtcache_remembers"] = True
     model.from_db = classmethod(cast("Any", remembering))
-    model.refresh_from_db = refreshing
     model.__getstate__ = without_load
 
 
-def _remember(row: Any, database: str, fields: Any) -> None:
-    """Note that the database has the values of these `fields` of an object. None stands for all that it has loaded."""
-    loaded, values = (_tables.moments(), {}) if fields is None else _as_loaded(row, database)
-    for each in row._meta.concrete_fields:
-        if each.attname in vars(row) and (fields is None or each.name in fields or each.attname in fields):
-            values[each.attname] = vars(row)[each.attname]
-    row._state.crdtcache_loaded = loaded, tuple(values), tuple(values.values())
+def _values_of(row: Any, fields: Any) -> dict[str, Any]:
+    """The values that an object has for these `fields`. None stands for all."""
+    chosen = [each for each in row._meta.concrete_fields if not fields or each.name in fields or each.attname in fields]
+    return {each.attname: vars(row)[each.attname] for each in chosen if each.attname in vars(row)}
 
 
-def _as_loaded(row: Any, database: str) -> tuple[LoadMoments, dict[str, Any]]:
-    """When the row of an object was loaded, and its values. Those that can change in place are left out."""
-    loaded, names, values = getattr(row._state, _LOADED, ({}, (), ()))
+def _as_loaded(row: Any, database: str) -> dict[str, Any]:
+    """The values with which an object was loaded. Those that can change in place are left out."""
+    _, names, values = getattr(row._state, _LOADED, ({}, (), ()))
     known = {name: value for name, value in zip(names, values, strict=True) if not isinstance(value, _MUTABLE)}
     is_same_row = all(known.get(key.attname) == getattr(row, key.attname) for key in row._meta.pk_fields)
-    return (loaded, known) if known and is_same_row and row._state.db == database else ({}, {})
+    return known if is_same_row and row._state.db == database else {}
 
 
 def _with_values(row: Any, database: str, values: dict[str, Any]) -> Any:
@@ -170,7 +160,7 @@ def _with_values(row: Any, database: str, values: dict[str, Any]) -> Any:
 
 def _former_tags(table: DeclaredTable, row: Any, database: str) -> set[str] | None:
     """The tags with which an object was loaded. Call it before the write, because they may need a query."""
-    values = _as_loaded(row, database)[1]
+    values = _as_loaded(row, database)
     return table.tags_of(_with_values(row, database, values)) if values else None
 
 
@@ -205,15 +195,13 @@ def _saving(save_table: Callable[..., bool]) -> Callable[..., bool]:
 def _note_save(former: dict[DeclaredTable, StateTags], row: Any, database: str, fields: Any, *, had_row: bool) -> None:
     """`fields` are the `update_fields`."""
     transaction = transaction_of(connections[database])
-    saved = row
-    if fields:
-        _remember(row, database, fields)
-        saved = _with_values(row, database, _as_loaded(row, database)[1])
+    values = _values_of(row, fields)
+    saved = _with_values(row, database, _as_loaded(row, database) | values) if fields else row
     for table, tags in former.items():
         old = _if_trusted(table, row, tags) if had_row else set()
         table.note_save(transaction, row.pk if had_row else None, old, None if old is None else table.tags_of(saved))
     if not fields:
-        _remember(row, database, None)  # last, so that it counts as later than its own move
+        row._state.crdtcache_loaded = _tables.moments(), [*values], [*values.values()]  # after the mark of its own move
 
 
 def _deleting(delete: Callable[..., object]) -> Callable[..., object]:

@@ -7,7 +7,6 @@ text_options     reads options that are given as text
 rewrites         turns the `set` of an unchanged value into a touch
 final_sessions   stores and ends sessions so that no save undoes a log-out
 session_lookups  tells what the `set` of a session means, by the lookup before it
-new_sessions     tells whether a session is saved by the request that began it
 held_hits        counts the hits of rate limits with few writes
 request_writes   lets a request wait once, at its end, for all its writes
 body_end         where a streamed body ends for its client

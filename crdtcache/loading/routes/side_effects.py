@@ -1,15 +1,10 @@
 """Reads the state that a view of Flask can change besides its response, because a hit of its page would not."""
 
 import sys
-from typing import Any, Final
-
-from crdtcache._private_parts import PrivatePart
+from typing import Any
 
 type State = dict[str, object]
 """Values that a run must leave as they are, each under the words that describe its change."""
-
-_SESSION: Final = PrivatePart("flask", "_session", "no view is cached")
-_CALLBACKS: Final = PrivatePart("flask", "_after_request_functions", "no view is cached")
 
 
 def flask_context() -> Any:
@@ -20,19 +15,14 @@ def flask_context() -> Any:
 
 def flask_session() -> Any:
     """The session of the current request. Reading `flask.session` would add "Vary: Cookie" to the response."""
-    return vars(flask_context()).get(_SESSION.name)
+    return vars(flask_context())["_session"]
 
 
 def flask_effects() -> State:
     """The state that a Flask view can change besides its response."""
-    context = vars(flask_context())
-    for part in (_SESSION, _CALLBACKS):
-        if part.name not in context:
-            part.report_missing()
-            return {f"may have side effects, which this Flask hides by lacking {part.name}": object()}  # never equal
     session = flask_session()
     content = dict.__repr__(session) if isinstance(session, dict) else None
     return {
         "changes the session": (content, getattr(session, "modified", None)),
-        "calls after_this_request": len(context[_CALLBACKS.name]),
+        "calls after_this_request": len(vars(flask_context())["_after_request_functions"]),
     }

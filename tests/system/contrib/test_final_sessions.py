@@ -222,11 +222,13 @@ def test_the_debug_page_of_django_shows_no_url_of_the_cache():
     script(
         DJANGO
         + """
+    import re
     from django.test import RequestFactory
     from django.views.debug import get_default_exception_reporter_filter
 
     request = RequestFactory().get("/", CRDTCACHE_URL="crdtcache://:hidden@eu/shop")
     mask = get_default_exception_reporter_filter()
+    mask.hidden_settings = re.compile("KEY")  # as in the filter of a site
     report = repr([mask.cleanse_setting("CACHES", settings.CACHES), mask.get_safe_request_meta(request)])
     assert "LOCATION" in report and "CRDTCACHE_URL" in report and "crdtcache://" not in report, report
     """

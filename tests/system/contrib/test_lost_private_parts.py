@@ -173,8 +173,6 @@ print("stopped", flush=True)
 """
 
 CASES = [
-    ("flask", "flask", "_session", FLASK + TOKENS, "1 2 3 4"),
-    ("flask", "flask", "_after_request_functions", FLASK + AFTER_THIS_REQUEST, "ran ran"),
     ("werkzeug", "werkzeug", "_on_close", FLASK + ON_CLOSE, "ran ran"),
     ("flask-smorest", "flask_smorest", "_apidoc", FLASK + ETAG, "1 2"),
     ("dishka", "dishka", "__dishka_orig_func__", FLASK + INJECT, "500 500"),
@@ -190,6 +188,11 @@ def test_the_cache_warns_once_and_takes_the_safe_way(tmp_path, library, package,
     output, log = without(part, package, program, tmp_path)
     assert output.startswith(right)
     assert warns_once(log, library, part), log
+
+
+@pytest.mark.parametrize(("part", "program"), [("_session", TOKENS), ("_after_request_functions", AFTER_THIS_REQUEST)])
+def test_a_cached_view_of_flask_raises(tmp_path, part, program):
+    assert f"KeyError: '{part}'" in without(part, "flask", FLASK + program, tmp_path)[1]
 
 
 CACHED_HASH = """

@@ -199,7 +199,6 @@ atomics = test.TestCase._enter_atomics()
 assert db.connection.atomic_blocks[-1]._from_testcase
 test.TestCase._rollback_atomics(atomics)
 
-assert runner._worker_id == 0 and "_worker_id" in runner._init_worker.__code__.co_names
 private = {name for name in vars(http.HttpResponse("text")) if name.startswith("_")}
 assert private == {"_container", "_charset", "_reason_phrase", "_resource_closers", "_handler_class"}, private
 serializer = RedisCache("redis://127.0.0.1:1", {})._cache._serializer

@@ -75,7 +75,7 @@ def django_saves():
     for fields in None, ["shop"]:
         moved = Product.objects.get(id=second.id)
         Product.objects.filter(id=moved.id).update(shop_id=2)
-        with ending(*([2, 3] if fields is None else [1, 2, 3])):
+        with ending(1, 2, 3):
             moved.refresh_from_db(fields=fields)
             moved.shop_id = 3
             moved.save()
