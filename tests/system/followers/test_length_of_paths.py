@@ -11,6 +11,6 @@ pytestmark = pytest.mark.skipif(not hasattr(extension, "SharedMemoryWriter"), re
 def test_a_confirmed_delete_of_django_makes_few_calls_in_each_process():
     pytest.importorskip("django")
     paths = shortest_paths("django-delete")
-    assert 0 < len(paths["worker"]) <= 325, hop_by_hop(paths)
+    assert 0 < len(paths["worker"]) <= 196, hop_by_hop(paths)
     assert 0 < len(paths["replica"]) <= 270, hop_by_hop(paths)
     assert 0 < len(paths["peer"]) <= 112, hop_by_hop(paths)
