@@ -46,7 +46,7 @@ def test_a_scan_over_more_keys_than_fit_still_hits_and_takes_bounded_memory(pars
     tracemalloc.start()
     try:
         assert all(cache[key] == "text" for key in keys)
-        grown = tracemalloc.take_snapshot().filter_traces([tracemalloc.Filter(True, "*/tagged*.py")])
+        grown = tracemalloc.take_snapshot().filter_traces([tracemalloc.Filter(True, "*/tag*.py")])
     finally:
         tracemalloc.stop()
     assert sum(trace.size for trace in grown.traces) < 1.25 * 4_000_000 / 16
