@@ -1,9 +1,9 @@
-"""Ends many results of a cached function at once: all of them, or those of one group (`keys.own_tags`)."""
+"""Ends many results at once: those with a tag, all of a cached function, or those of one group (`keys.own_tags`)."""
 
-from collections.abc import Iterable
 from functools import partial
 
 from crdtcache.loading.functions.function_loader import FunctionLoader
+from crdtcache.loading.loader_api import LoaderApi
 from crdtcache.loading.transactions.tracking import Transaction, at_end
 
 
@@ -12,15 +12,19 @@ def clear(loader: FunctionLoader, transactions: tuple[Transaction, ...]) -> None
     names, cache = loader.own_tags.names(), loader.cache
     # A result from before 0.14.0 has no tag of its function, and is served unless this tag has a newer entry.
     cache.invalidations.tag_versions_now(cache.converter.tag_keys([names.of_last_clear]), lasting_ms=None)
-    end_groups(loader, [names.of_function, names.of_last_clear], transactions, keep_stale=False)
+    end_tags(cache, [names.of_function, names.of_last_clear], transactions, keep_stale=False)
 
 
-def end_groups(
-    loader: FunctionLoader, tags: Iterable[str], transactions: tuple[Transaction, ...], *, keep_stale: bool
+def end_tags(cache: LoaderApi, tags: list[str], transactions: tuple[Transaction, ...], *, keep_stale: bool) -> None:
+    """End the results with these `tags` now, and again when `transactions` end."""
+    end_tags_later(cache, tags, transactions, keep_stale=keep_stale)
+    cache.invalidations.invalidate_tags(tags, keep_stale=keep_stale)
+
+
+def end_tags_later(
+    cache: LoaderApi, tags: list[str], transactions: tuple[Transaction, ...], *, keep_stale: bool
 ) -> None:
-    """End the results with these own `tags` now, and again when `transactions` end."""
-    cache, tags = loader.cache, [*tags]
-    invalidate = partial(cache.invalidations.invalidate_tags, keep_stale=keep_stale)
+    """End the results with these `tags` when `transactions` end."""
     for tag in tags:
-        at_end(transactions, cache, cache.converter.tag_keys([tag])[0], partial(invalidate, [tag]))
-    invalidate(tags)
+        again = partial(cache.invalidations.invalidate_tags, [tag], keep_stale=keep_stale)
+        at_end(transactions, cache, cache.converter.tag_keys([tag])[0], again)
