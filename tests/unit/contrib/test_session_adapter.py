@@ -7,7 +7,7 @@ import pytest
 
 from crdtcache import MISSING, NoAnswer, Node, ValueTooLarge
 from crdtcache.contrib._session_adapter import SessionAdapter
-from crdtcache.contrib._shared import new_sessions, session_lookups
+from crdtcache.contrib._shared import session_lookups
 from crdtcache.contrib._shared.final_sessions import FinalSessions
 from crdtcache.contrib._shared.first_use import FirstUse
 from crdtcache.contrib._shared.internals import Internals
@@ -52,7 +52,7 @@ class Store(SessionAdapter):
 def _no_lookups():
     yield
     session_lookups.note_absence()
-    new_sessions._latest.set(None)
+    session_lookups._begun.set(None)
 
 
 @pytest.fixture
@@ -284,14 +284,14 @@ def test_neither_a_miss_nor_a_field_without_a_pickle_is_unchanged():
 
 def test_each_save_of_the_first_request_counts_as_such_and_of_a_script_only_one():
     def saves():
-        new_sessions.note_new(KEY)
-        return [*map(new_sessions.is_saved_by_its_first_request, ["other", KEY, KEY])]
+        session_lookups.note_new(KEY)
+        return [*map(session_lookups.is_saved_by_its_first_request, ["other", KEY, KEY])]
 
     assert (elsewhere(saves), copy_context().run(saves)) == ([False, True, True], [False, True, False])
 
 
 def test_only_a_log_in_inside_a_request_leaves_its_session_new(node):
     def is_new():
-        return new_sessions.is_new(f"session:{Sessions(node).log_in(42)}")
+        return session_lookups.is_new(f"session:{Sessions(node).log_in(42)}")
 
     assert (elsewhere(is_new), is_new()) == (True, False)
