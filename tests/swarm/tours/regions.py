@@ -144,9 +144,9 @@ def changes_overtake_the_backlog_of_a_thin_link(tour):
 
 @contextmanager
 def _with_room_for_a_handshake():
-    """That of the production set-up is too large for the usual choke, which then acts as a plain cut."""
+    """That of TLS, with its post-quantum keys, is too large for the usual choke, which then acts as a plain cut."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(network, "_CHOKED_BYTES", 1_200)
+        patch.setattr(network, "_CHOKED_BYTES", 3_500)
         yield
 
 
@@ -160,7 +160,7 @@ def a_revoked_value_ends_behind_a_link_that_passes_only_small_packets(tour):
     sleep(3)  # values from just before a fault are distrusted in any case
     tour.fault("choke", tour.there.host, 16)
     tour.database.row = "new"
-    tour.here.task(node.set(f"{tour.key}-large", tour.random.randbytes(2_000)))
+    tour.here.task(node.set(f"{tour.key}-large", tour.random.randbytes(4_000)))
     sleep(SPREAD_S)
     tour.here.task(role.cache_clear())
     sleep(1 + 3.5)
