@@ -39,7 +39,7 @@ import struct
 from array import array
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import accumulate, compress, islice, repeat
+from itertools import accumulate, batched, compress, repeat
 from operator import is_
 from typing import Any, Final, NamedTuple
 
@@ -263,21 +263,14 @@ def decode_accounted(data: bytes) -> Accounted:
 
 def portions[E: "Entry | None"](entries: Iterable[tuple[Key, E]], count: int) -> Iterator[list[tuple[Key, E]]]:
     """The entries, up to `count` together. A portion ends once it has more than a megabyte."""
-    for some in batches(entries, count):
+    for some in batched(entries, count, strict=False):
         sizes = [wire_size(entry[VALUE]) if entry is not None else 0 for _, entry in some]
         starts = list(accumulate(sizes, initial=0))
         first = 0
         while first < len(some):
             end = bisect_right(starts, starts[first] + _PORTION_BYTES)
-            yield some[first:end]
+            yield list(some[first:end])
             first = end
-
-
-def batches[T](items: Iterable[T], count: int) -> Iterator[list[T]]:
-    """The items, up to `count` together."""
-    source = iter(items)
-    while some := list(islice(source, count)):
-        yield some
 
 
 def ghost_of(entry: Entry, inline_bytes: int) -> Entry:

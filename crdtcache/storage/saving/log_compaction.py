@@ -5,14 +5,14 @@ deleted, the oldest first. So the log is whole after each save, and a kill costs
 """
 
 from collections.abc import Iterable, Iterator
-from itertools import chain, filterfalse, islice
+from itertools import batched, chain, filterfalse, islice
 from typing import Final
 
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import VALUE, Entry, Key
 from crdtcache.core.replica import Replica
 from crdtcache.core.value_bytes import wire_size
-from crdtcache.storage.change_log.disk_format import batches, encode_horizon, encode_used
+from crdtcache.storage.change_log.disk_format import encode_horizon, encode_used
 
 _PIECE_ENTRIES: Final = 4_096
 _PIECE_BYTES: Final = 4_000_000
@@ -27,7 +27,7 @@ def order_of_use(replica: Replica) -> Iterator[bytes]:
     def is_used(key: Key) -> bool:
         return table.is_used(key) or key in used_sessions
 
-    in_memory = batches(table.snapshot(by_use=True), replica.tuning.step_entries)
+    in_memory = batched(table.snapshot(by_use=True), replica.tuning.step_entries, strict=False)
     return (encode_used(list(filter(is_used, keys)), list(filterfalse(is_used, keys))) for keys in in_memory)
 
 

@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager
 from functools import partial
-from itertools import compress, repeat
+from itertools import batched, compress, repeat
 from math import inf
 from operator import and_, not_
 from typing import Final
@@ -27,7 +27,7 @@ from crdtcache.core.map.forgotten_horizon import Piece
 from crdtcache.core.replica import Replica
 from crdtcache.process.clocks import TimeSource
 from crdtcache.storage.change_log.change_log_file import ChangeLogFile, Staged, Unreadable, staging_for
-from crdtcache.storage.change_log.disk_format import Row, batches, decode_accounted, decode_row, ghost_of
+from crdtcache.storage.change_log.disk_format import Row, decode_accounted, decode_row, ghost_of
 from crdtcache.storage.saving.folder_lock import SavePoint
 from crdtcache.storage.value_log.bulk_reader import BulkReader
 from crdtcache.storage.value_log.log import ValueLog
@@ -255,8 +255,8 @@ class Replay:
         persistence = self._replica.persistence
         step = self._replica.tuning.step_entries
         done = 0
-        for keys, were_used in zip(batches(survey.recent, step), batches(survey.recent.values(), step), strict=True):
-            for batch in self._with_values(keys, were_used, survey.used_entries):
+        for keys in map(list, batched(survey.recent, step, strict=False)):
+            for batch in self._with_values(keys, [*map(survey.recent.__getitem__, keys)], survey.used_entries):
                 with self._lock:
                     self._has_room &= persistence.restore_recent(batch, self._clock.reading(), self._stamp)
                 done += len(batch.keys)

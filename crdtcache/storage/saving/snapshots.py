@@ -15,6 +15,7 @@ import threading
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
+from itertools import batched
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -24,7 +25,6 @@ from crdtcache.core.wire.regional import has_regional, is_foreign
 from crdtcache.process.files import RandomAccessFile
 from crdtcache.storage.backup.files import SCRATCH
 from crdtcache.storage.change_log.change_log_file import ENTRIES, ChangeLogFile
-from crdtcache.storage.change_log.disk_format import batches
 from crdtcache.storage.saving.log_writer import LogWriter
 from crdtcache.storage.value_log.log import ValueLog
 from crdtcache.storage.value_log.reader_thread import DiskValues
@@ -186,8 +186,8 @@ class Snapshots:
         region = self._replica.profile.region
         with self._lock:
             snapshot = table.snapshot()
-        for keys in batches(snapshot, _STEP_KEYS):
-            foreign = [key for key in keys if is_foreign(key, region)] if has_regional(keys) else []
+        for keys in batched(snapshot, _STEP_KEYS, strict=False):
+            foreign = [key for key in keys if is_foreign(key, region)] if has_regional([*keys]) else []
             with self._lock:
                 entries = list(map(table.entries.get, foreign))
             for key, entry in zip(foreign, entries, strict=True):

@@ -6,13 +6,13 @@ So one thread at a time may change the index, while others read it without a loc
 
 import struct
 from collections.abc import Collection, Iterable, Iterator
-from itertools import compress
+from itertools import batched, compress
 from operator import add
 from typing import Final, NamedTuple
 
 from crdtcache import native
 from crdtcache.core.entry import Entry, Key
-from crdtcache.storage.change_log.disk_format import Change, batches
+from crdtcache.storage.change_log.disk_format import Change
 from crdtcache.storage.value_log.segment_file import PAGE_SLOTS, Slots, id_of
 
 _ITEM: Final = struct.Struct(">16sIIII")  # a slot of a segment, followed by `_PLACE`
@@ -79,8 +79,8 @@ class ValueIndex:
 
     def outdating(self, changes: Iterable[Change]) -> Iterator[Change]:
         """`changes`, perhaps without those whose key has no record but that of its new entry."""
-        for some in batches(changes, PAGE_SLOTS) if self.count else ():
-            yield from some if native.extension is None else native.compiled.outdating(self.buckets, tuple(some))
+        for some in batched(changes, PAGE_SLOTS, strict=False) if self.count else ():
+            yield from some if native.extension is None else native.compiled.outdating(self.buckets, some)
 
     def load(self, segments: Iterable[SegmentSlots]) -> list[tuple[int, bool]]:
         """Fill the empty index with the slots whose records are in their files.
@@ -151,8 +151,8 @@ class ValueIndex:
             for record_id, used in uses:
                 self.note_use(record_id, used)
         else:
-            for some in batches(uses, PAGE_SLOTS):
-                native.compiled.note_uses(self.buckets, tuple(some))
+            for some in batched(uses, PAGE_SLOTS, strict=False):
+                native.compiled.note_uses(self.buckets, some)
 
     def uses(self) -> Iterator[tuple[bytes, int]]:
         """The id and `Position.used` of each record that was used after its segment was full."""
