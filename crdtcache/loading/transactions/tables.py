@@ -27,7 +27,6 @@ from crdtcache.core.order import Moment
 from crdtcache.errors import ArgumentTypeError, EncodeError
 from crdtcache.loading.keys.releases import OWN
 from crdtcache.loading.loader_api import LoaderApi
-from crdtcache.loading.results import awaited
 from crdtcache.loading.runs import Run, conclusions, running
 from crdtcache.loading.transactions.sql import first_word, may_write, traits_of
 from crdtcache.loading.transactions.tracking import Transaction, log
@@ -224,8 +223,13 @@ class DefaultRun(Run):
     is_load = False
 
     async def await_(self) -> None:
-        """Run the default, which may be a plain function."""
-        self._produce = awaited(self._produce)
+        """Run the default, which is a plain function, and await the queries of its result."""
+        produce = self._produce
+
+        async def call() -> Any:
+            return produce()
+
+        self._produce = call
         await super().await_()
 
     def tag_versions(self) -> TagVersions:
