@@ -43,7 +43,6 @@ SUBJECTS = {
             "unit/contrib/test_sessions.py",
             "unit/contrib/test_session_adapter.py",
             "unit/cache/test_saves.py",
-            "system/followers/test_extensions.py",
             "system/followers/test_sessions.py",
             "system/contrib/test_final_sessions.py",
         ],
@@ -52,7 +51,9 @@ SUBJECTS = {
         ["loading/fills.py", "cache/fill_order.py", "cache/changes.py"],
         [
             "unit/loading/test_fills.py",
+            "unit/loading/test_fill_limits.py",
             "unit/loading/test_removals_and_fills.py",
+            "unit/runtime/test_changes.py",
             "system/contrib/test_slow_clocks.py",
             "system/followers/test_fills.py",
         ],

@@ -2,6 +2,10 @@
 
 import pytest
 
+from crdtcache.cache.state.node_state import NodeState
+from crdtcache.contrib._shared.internals import Internals
+from crdtcache.core.wire import replica_calls
+from crdtcache.loading.loader_api import LoaderApi
 from tests.system.followers.support import led
 from tests.unit.loading.test_fills import elsewhere, request
 
@@ -45,3 +49,60 @@ def test_the_short_path_stores_a_fill_only_if_its_key_was_not_removed(was_delete
             assert [follower.set(key, "row") is not None for key in keys] == [True, False, True]
         assert follower.wait_replicated(timeout=30).ok
         assert dict(replica) == {"calm": "row", "replaced": "row"}
+
+
+def test_a_batch_asks_the_replica_only_about_the_keys_that_others_have_written():
+    keys = ["calm", "replaced", "deleted and replaced", "deleted"]
+    with led() as (replica, follower):
+        with request():
+            assert not follower.get_many(keys)
+            elsewhere(replica.delete_many, keys[2:])
+            elsewhere(replica.set_many, dict.fromkeys(keys[1:3], "theirs"))
+            assert elsewhere(replica.wait_replicated, to="region", timeout=30).ok
+            follower.set_many(dict.fromkeys(keys, "row"))
+        assert follower.wait_replicated(timeout=30).ok
+        assert dict(replica) == {"calm": "row", "replaced": "row", "deleted and replaced": "theirs"}
+
+
+@pytest.mark.parametrize(("tags", "left"), [([], "row"), (["team"], "theirs")])
+def test_without_that_answer_only_a_fill_with_tags_is_dropped(monkeypatch, tags, left):
+    monkeypatch.setattr(replica_calls, "removals", lambda *_: replica_calls.ReplicaCall("of a later release"))
+    with led() as (replica, follower):
+        with request():
+            assert follower.get("k") is None
+            elsewhere(replica.set, "k", "theirs")
+            assert elsewhere(replica.wait_replicated, to="region", timeout=30).ok
+            follower.set("k", "row", tags=tags)
+        assert follower.wait_replicated(timeout=30).ok
+        assert replica["k"] == left
+
+
+def test_a_fill_with_tags_is_dropped_while_the_replica_is_being_replaced(monkeypatch):
+    with led() as (replica, follower):
+        with request():
+            assert not follower.get_many(["roster", "plain"])
+            with monkeypatch.context() as patch:
+                patch.setattr(NodeState, "trusts_misses", lambda _: False)
+                follower.set("roster", "old", tags=["team"])
+                follower.set("plain", "row")
+        assert follower.wait_replicated(timeout=30).ok
+        assert dict(replica) == {"plain": "row"}
+
+
+def test_an_async_fill_awaits_the_entry_of_its_key_only_if_the_follower_lacks_it(monkeypatch):
+    with led() as (replica, follower), request():
+        fills = Internals(follower).fills
+        assert not fills.asks("k")
+        assert (follower.get("k"), replica.get("k")) == (None, None)
+        assert not fills.asks("k")
+        monkeypatch.setattr(LoaderApi, "must_prefetch", lambda *_: True)
+        assert [fills.asks(key) for key in ("k", "other", [])] == [True, False, False]
+        assert not Internals(replica).fills.asks("k")
+
+
+def test_a_key_without_an_answer_counts_as_changed():
+    with led() as (replica, follower):
+        changes = Internals(follower).loads.changes
+        moment = changes.now()
+        with replica._state.lock:
+            assert changes.since(["k"], moment, full_wait=False)

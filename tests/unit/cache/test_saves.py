@@ -101,3 +101,53 @@ def test_a_clear_of_sessions_beats_a_save_after_a_long_partition():
         cluster.heal()
         assert cluster.converged()
         assert one.get_many(["staff:1", "guests:1"]) == {"guests:1": 1}
+
+
+def test_a_save_resets_a_counter():
+    node = Node()
+    node.incr("hits", 5)
+    assert node.set("hits", 1, if_present=True)
+    assert len(node) == 1  # a round trip, after which the replica has judged the write
+    assert node.incr("hits") == 2
+
+
+@pytest.mark.parametrize(("tags", "winner"), [(["session:1"], "later"), ([], "earlier")])
+def test_in_a_noticed_partition_only_the_save_of_a_session_is_ordered_by_its_time(tags, winner):
+    with MemoryCluster(2) as cluster:
+        one, other = cluster
+        one.set("session:1", "first", tags=tags)
+        cluster.advance(5)
+        cluster.cut(*cluster)
+        cluster.advance(20)
+        one.set("session:1", "earlier", tags=tags)
+        cluster.advance(5)
+        other.set("session:1", "later", tags=tags, if_present=True)
+        cluster.heal()
+        assert cluster.converged()
+        assert one["session:1"] == winner
+
+
+@pytest.mark.parametrize("is_out", [False, True])
+def test_the_save_of_a_slow_host_loses_also_to_an_older_removal(monkeypatch, is_out):
+    with MemoryCluster(2) as cluster:
+        one, other = cluster
+        one["cart:1"] = "old"
+        cluster.advance(5)
+        cluster.latency(2)
+        one.delete("cart:1")
+        cluster.advance(1.5)
+        with monkeypatch.context() as patch:
+            patch.setattr(other._assembly.state.cluster.in_sync, "is_out", is_out)
+            assert other.set("cart:1", "new", if_present=True)
+        assert cluster.converged()
+        assert one.get("cart:1") == (None if is_out else "new")
+        cluster.latency(0)
+
+
+@pytest.mark.replica_only("it changes the map of the replica")
+def test_a_save_that_cannot_be_dated_back_is_a_plain_write(monkeypatch):
+    node = Node()
+    node["cart:1"] = "old"
+    monkeypatch.setattr(type(node._assembly.state.backend), "put_loaded", lambda *_, **__: None)
+    assert node.set("cart:1", "new", if_present=True)
+    assert node["cart:1"] == "new"

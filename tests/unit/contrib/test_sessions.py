@@ -1,11 +1,15 @@
 """`Sessions` on replicas. Followers and outages are in tests/system/followers/test_sessions.py."""
 
+import asyncio
 from uuid import UUID
 
 import pytest
 
 from crdtcache import ArgumentTypeError, ConfigError, NoAnswer, Node, StateError, WouldBlock
+from crdtcache.cache.sliding import Due
+from crdtcache.contrib._shared.internals import Internals
 from crdtcache.contrib.sessions import SessionEnded, Sessions
+from crdtcache.loading.loader_api import LoaderApi
 from crdtcache.testing import FakeClock
 from tests.memory import MemoryCluster
 
@@ -231,8 +235,65 @@ def test_mistakes_are_refused():
         sessions.save(token, {"user": 7})
     with pytest.raises(ArgumentTypeError, match="id of the user"):
         sessions.log_out_everywhere(object())
+    with pytest.raises(ArgumentTypeError, match="id of the user"):
+        sessions.log_in(True)
+    with pytest.raises(ArgumentTypeError, match="is a dict"):
+        sessions.save(token, [("theme", "dark")])
     with pytest.raises(ArgumentTypeError, match="is text"):
         sessions.log_out(token.encode())
     with pytest.raises(ConfigError, match="ttl="):
         Sessions(Node(), ttl=None)
     assert sessions.get(token) == {"user": 42}
+
+
+@pytest.mark.parametrize("due", [None, Due.LATER])
+def test_the_read_of_a_fresh_session_takes_no_steps_and_notes_a_due_extension(monkeypatch, due):
+    sessions = Sessions(Node(), max_age="12h")
+    token = sessions.log_in(42)
+    noted = []
+    monkeypatch.setattr(sessions, "_get", None)
+    monkeypatch.setattr(type(sessions._extension), "due", lambda *_: due)
+    monkeypatch.setattr(type(sessions._extension), "note", lambda _, key, entry: noted.append(key))
+    assert sessions.get(token) == asyncio.run(sessions.aget(token)) == {"user": 42}
+    assert noted == ([f"session:{token}"] * 2 if due else [])
+
+
+def test_a_save_gives_its_tags_to_a_session_without_any():
+    node = Node()
+    node["session:k3Vq8"] = {"user": 42}
+    Sessions(node).save("k3Vq8", {})
+    assert len(Internals(node).tag_stamps("session:k3Vq8")) == 2
+
+
+def test_a_session_without_the_tag_of_its_user_needs_an_answer_about_log_outs(monkeypatch):
+    node = Node()
+    sessions = Sessions(node)
+    token = log_in_by_recipe(node, "k3Vq8", 42)
+
+    def lose_the_replica(_key):
+        monkeypatch.setattr(type(Internals(node).lookups), "is_sure", lambda *_, **__: False)
+
+    monkeypatch.setattr(Node, "version", staticmethod(lose_the_replica))
+    with pytest.raises(NoAnswer):
+        sessions.get(token)
+
+
+@pytest.mark.parametrize("has_tags", [False, True])
+async def test_an_async_log_in_awaits_only_tags_that_this_process_lacks(monkeypatch, has_tags):
+    awaited, aset = [], Node.aset
+    monkeypatch.setattr(LoaderApi, "can_read_tags", lambda *_: has_tags)
+    monkeypatch.setattr(Node, "aset", lambda *call, **options: awaited.append(call[1]) or aset(*call, **options))
+    sessions = Sessions(Node())
+    token = await sessions.alog_in(42)
+    assert len(awaited) == (0 if has_tags else 1)
+    await sessions.asave(token, {})
+    assert len(awaited) == (1 if has_tags else 2)
+
+
+def test_a_session_that_is_evicted_between_its_read_and_that_of_its_tags_is_read_again(monkeypatch):
+    sessions = Sessions(Node())
+    token = sessions.log_in(42)
+    evictions, tag_stamps = [None], Internals.tag_stamps
+    monkeypatch.setattr(Internals, "tag_stamps", lambda *call: evictions.pop() if evictions else tag_stamps(*call))
+    sessions.save(token, {"theme": "dark"})
+    assert sessions.get(token) == {"user": 42, "theme": "dark"}

@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import suppress
+from types import SimpleNamespace
 
 import pytest
 
@@ -11,7 +12,11 @@ from crdtcache.cache.running import innermost_load
 from crdtcache.contrib._shared.internals import Internals
 from crdtcache.core.clock import stamp_ms
 from crdtcache.core.entry import AS_OF, GHOST, STAMP, STATE, VALUE
+from crdtcache.loading.keys.releases import call_tag
+from crdtcache.loading.loader_api import LoaderApi
+from crdtcache.loading.misses import parts
 from crdtcache.testing import FakeClock
+from crdtcache.values.tag_envelope import tag_versions_in
 from tests.memory import MemoryCluster
 from tests.unit.loading.test_fills import elsewhere
 
@@ -23,7 +28,7 @@ def clock():
 
 @pytest.fixture
 def cache(clock):
-    return Node(listen=None, clock=clock)
+    return Node(listen=None, clock=clock, max_value_bytes=10_000)
 
 
 def unstored(cache, produce=lambda: "row", **options):
@@ -108,20 +113,64 @@ def test_in_a_partition_a_result_is_brief_if_only_its_part_has_a_source_lag(is_s
         assert (node.ttl("whole") < 600) is is_brief
 
 
-def test_a_part_that_is_replaced_before_its_caller_has_noted_it_keeps_the_result_out(cache, monkeypatch):
-    part = cache.cached(key="part", ttl=60, stale_ttl=60)(lambda: "old")
-    reader = Internals(cache).loads.reader
-    visible, changes = type(reader).visible, []
+@pytest.mark.parametrize("change", ["set", "delete", "evict"])
+@pytest.mark.parametrize("is_hit", [False, True])
+def test_a_part_that_is_replaced_before_its_caller_has_noted_it_keeps_the_result_out(
+    cache, monkeypatch, change, is_hit
+):
+    def changed_first(*arguments, depend=parts._depend_on_stored):
+        elsewhere(getattr(cache, change), *(["part", "new"] if change == "set" else ["part"]))
+        return depend(*arguments)
 
-    def replaced_first(self, key):
-        if key == "part" and changes and innermost_load() is changes[0]:
-            changes.clear()
-            elsewhere(cache.set, "part", "new")
-        return visible(self, key)
+    part = cache.cached(key="part", ttl=60)(lambda: "old")
+    if is_hit:
+        part()
+    monkeypatch.setattr(parts, "_depend_on_stored", changed_first)
+    assert cache.get_or_set("whole", part) == "old"
+    if change != "evict" or (is_hit and not Internals(cache).loads.follows):  # only the value of a hit tells its tags
+        assert Internals(cache).loads.reader.visible("whole") is None
 
-    monkeypatch.setattr(type(reader), "visible", replaced_first)
-    assert cache.get_or_set("whole", lambda: (changes.append(innermost_load()), part())[1]) == "old"
-    assert "whole" not in cache
+
+def test_a_part_that_is_loaded_in_another_node_keeps_the_result_out(cache):
+    rates = Node(listen=None).cached_many(key="rate:{}")(lambda names: dict.fromkeys(names, 1))
+    cache.get_or_set("whole", lambda: rates(["EUR"]))
+    assert Internals(cache).loads.reader.visible("whole") is None
+
+
+def test_a_page_ends_with_a_hit_that_was_made_in_a_partition(monkeypatch):
+    def page():
+        parts.depend_on_hit(innermost_load(), sources[0], "part", node.version("part"))
+
+    sources = []
+    with MemoryCluster(2, regions=["eu", "us"], ttl="1h") as cluster:
+        node = cluster[0]
+        part = node.cached(key="part", partition_ttl=300)(lambda: "row")
+        cluster.cut("eu")
+        cluster.advance("10s")
+        with monkeypatch.context() as patch:
+            patch.setattr(parts, "_depend_on_stored", lambda _, source, *__: sources.append(source))
+            node.get_or_set("first", part)
+        cluster.heal()
+        assert cluster.converged()
+        cluster.advance("100s")
+        node.get_or_set("page", page)
+        assert node.ttl("page") <= 200
+
+
+@pytest.mark.parametrize("lacks", [False, True])
+@pytest.mark.parametrize("has_fallback", [False, True])
+def test_an_async_run_awaits_the_tags_of_its_parts_that_this_process_lacks(cache, monkeypatch, lacks, has_fallback):
+    part = cache.cached(key="part:{name}", ttl=60)(lambda name: name)
+    for name in "ab":
+        part(name)
+
+    @cache.cached(key="whole", ttl=60, **({"stale_ttl": 60} if has_fallback else {}))
+    async def whole():
+        monkeypatch.setattr(LoaderApi, "lacks", lambda *_: lacks)
+        part("a"), part("b")
+        return [len(innermost_load().late_tags), len(innermost_load().late_call_tags or ())]
+
+    assert asyncio.run(whole()) == [2 * lacks, 2 * (lacks and not has_fallback)]
 
 
 @pytest.mark.parametrize(("options", "limit_ms"), [({}, None), ({"partition_ttl": 5}, 5_000)])
@@ -129,6 +178,26 @@ def test_a_page_learns_until_when_a_partition_lets_it_trust_its_part(cache, opti
     part = cache.cached(key="part", ttl=60, **options)(lambda: "row")
     until_ms = cache.get_or_set("whole", lambda: (part(), innermost_load().trusted_until_ms)[1])
     assert until_ms == (stamp_ms(cache.version("part").stamp) + limit_ms if limit_ms else float("inf"))
+
+
+@pytest.mark.parametrize("is_stored", [False, True])
+@pytest.mark.parametrize("has_fallback", [False, True])
+def test_only_a_result_with_a_fallback_needs_the_tag_of_a_part_without_a_function(cache, is_stored, has_fallback):
+    value = "row" if is_stored else "x" * 20_000
+    options = {"stale_ttl": 60} if has_fallback else {}
+    cache.cached(key="whole", ttl=60, **options)(lambda: len(cache.get_or_set("part", lambda: value)))()
+    names = [name for name, _, _ in tag_versions_in(Internals(cache).loads.reader.peek_entry("whole"))]
+    assert (call_tag("part") in "".join(names)) is has_fallback
+
+
+def test_an_unstored_part_whose_key_gets_no_answer_keeps_the_result_out(cache, monkeypatch):
+    def whole():
+        part = unstored(cache, lambda: monkeypatch.setattr(LoaderApi, "presence_of", lambda *_: silent))
+        return [part()]
+
+    silent = SimpleNamespace(is_unanswered=True, is_unknown=False)
+    cache.get_or_set("whole", whole)
+    assert "whole" not in cache
 
 
 def test_a_page_gets_no_placeholder_for_an_unstored_part(cache):
@@ -175,9 +244,12 @@ def test_the_recorded_version_of_a_part_fits_only_the_same_load_or_an_equal_one(
     recorded = part_version("k", first)
     ghost = (*first[:STATE], GHOST, 0)
     assert fits(ghost)
+    assert part_version("k", ghost) == ("k", *ghost[:2])
     assert not fits((*ghost[:AS_OF], ghost[AS_OF] + 64, *ghost[AS_OF + 1 :]))
     assert not fits((ghost[STAMP] + 64, *ghost[1:]))
     assert fits(entry_after(lambda: cache.get_or_set("k", lambda: "row", ttl=1)))
     assert not fits(entry_after(lambda: cache.get_or_set("k", lambda: "other", ttl=1)))
     written = entry_after(lambda: cache.set("k", "row", 1))
     assert (written[VALUE], fits(written)) == (first[VALUE], False)
+    recorded = part_version("k", written)
+    assert not fits(entry_after(lambda: cache.get_or_set("k", lambda: "row", ttl=1)))

@@ -9,6 +9,9 @@ import trio
 
 from crdtcache import ConfigError, NoAnswer, Node, ValueTooLarge, WouldBlock
 from crdtcache.cache.adding import Adder
+from crdtcache.cache.waiting_writes import BlockingCalls
+from crdtcache.contrib._shared.internals import Internals
+from crdtcache.core.entry import is_final
 from crdtcache.timeouts import TIMEOUTS
 from tests.memory import MemoryCluster
 
@@ -44,7 +47,25 @@ def test_an_election_is_refused_only_in_the_loop_of_its_own_node(pair, call):
 async def test_a_node_without_peers_adds_in_its_own_loop():
     async with Node(listen=None, control=False, thread=False) as node:
         assert [node.add("hits", 1, counter=True), node.add("hits", 1, counter=True)] == [True, False]
+        assert Internals(node).loads.fill_order.is_counter("hits")
         assert node.incr("hits") == 2
+
+
+@pytest.mark.parametrize("value", [1, "text"])
+def test_an_add_without_a_wait_stores_a_plain_value_once(pair, value):
+    add = partial(Internals(pair[0]).waiting.elect, "k", value, 60, None, counter=False, pin=False)
+    assert [add(), add(), pair[0]["k"], is_pinned(pair[0], "k")] == [True, False, value, False]
+
+
+def test_taking_back_an_add_leaves_other_versions_and_absent_keys_alone():
+    node = Node()
+    first = node.set("k", 1)
+    second = node.set("k", 2)
+    for key in "absent", "k":
+        Internals(node).waiting.take_back(key, first)
+    assert node["k"] == 2
+    Internals(node).waiting.take_back("k", second)
+    assert "k" not in node
 
 
 def test_a_node_without_peers_pops_without_a_claim():
@@ -116,6 +137,25 @@ def test_the_winner_ends_with_its_tag(pair):
     assert "k" not in pair[0]
 
 
+def test_nobody_wins_with_a_tag_that_cannot_be_made(pair, monkeypatch):
+    monkeypatch.setattr("crdtcache.cache.tags.versions_of", lambda *_: None)
+    assert pair[0].set("k", 1, if_absent=True, tags=["team"]) is None
+    assert "k" not in pair[0]
+
+
+@pytest.mark.parametrize("is_in_a_loop", [False, True])
+def test_a_pop_waits_only_briefly_for_a_replica_if_it_blocks_an_event_loop(pair, monkeypatch, is_in_a_loop):
+    waits = []
+    monkeypatch.setattr(BlockingCalls, "elect", lambda *_, wait_policy, **__: waits.append(wait_policy.outage_s) or 1)
+
+    async def pop():
+        return pair[0].pop("token")
+
+    pair[0]["token"] = "Ada"
+    assert (asyncio.run(pop()) if is_in_a_loop else pair[0].pop("token")) == "Ada"
+    assert waits == [TIMEOUTS.successor_s if is_in_a_loop else TIMEOUTS.answer_s]
+
+
 def test_the_winner_is_pinned_only_on_request_and_a_pin_needs_an_expiry_and_takes_no_tags(pair):
     add = partial(pair[0].set, value=1, if_absent=True)
     with pytest.raises(ConfigError, match="needs a ttl"):
@@ -145,25 +185,24 @@ def test_the_winner_of_a_regional_key_ends_the_value_of_another_region():
 
 def test_a_value_that_is_too_old_for_a_partition_is_missing_for_an_election():
     with MemoryCluster(2) as cluster:
+        cluster[0]["roles:ada"] = "old"
         roles = cluster[0].namespace("roles", partition_ttl=1)
-        roles["ada"] = "old"
         cluster.cut(0)
         cluster.advance("30s")
-        assert roles.add("ada", "new")
+        with Internals(cluster[0]).partition.limiting(1_000):  # as an adapter does
+            assert cluster[0].add("roles:ada", "new")
         assert roles["ada"] == "new"
 
 
 @pytest.mark.parametrize("is_fixed", [False, True])
-def test_reads_extend_a_sliding_winner_unless_it_has_a_deadline(pair, is_fixed):
+def test_only_the_deadline_of_a_sliding_winner_is_final(pair, is_fixed):
     carts = pair[0].namespace("cart", ttl="10m", sliding=True)
     deadline = pair.clock.reading().wall_ms / 1_000 + 300
     assert carts.set("ada", 1, if_absent=True, **({"expires_at": deadline} if is_fixed else {}))
-    pair.clock.tick("4m")
-    assert carts["ada"] == 1
-    assert (carts.ttl("ada") <= 60) is is_fixed
+    assert is_final(Internals(pair[0]).loads.reader.peek_entry("cart:ada")) is is_fixed
 
 
-@pytest.mark.parametrize("limit", [{"maxsize": 40}, {"max_bytes": 100_000}], ids=str)
+@pytest.mark.parametrize("limit", [{"maxsize": 40, "max_bytes": None}, {"max_bytes": 100_000}], ids=str)
 def test_locks_have_room_beside_full_pins_and_counters_do_without_a_pin(limit):
     with MemoryCluster(2, **limit) as cluster:
         node = cluster[0]

@@ -187,6 +187,11 @@ def test_a_counter_that_has_expired_in_its_election_has_won(trio):
     assert shown(trio) is None
 
 
+def test_an_add_that_the_map_refuses_has_lost_at_once(pair, monkeypatch):
+    monkeypatch.setattr(type(replica_of(pair[0]).operations), "put_loaded", lambda *_, **__: None)
+    assert propose(pair[0], "mine", PLAIN).result() is False
+
+
 def test_a_counter_that_is_deleted_in_its_election_has_lost(trio):
     election = propose(trio[0], 1, COUNTER)
     trio[0].delete("k")

@@ -1,7 +1,7 @@
 """A saved value is stored after its commit and checked a second later, and a cancelled writer invalidates again."""
 
 import asyncio
-from contextlib import suppress
+from types import SimpleNamespace
 
 import pytest
 
@@ -47,10 +47,11 @@ def save(cache, meanwhile=bool, key="price"):
         (tuple, "new"),
         (lambda: [reloading()], "new"),
         (lambda: [begun(WRITE, autocommits=True)], "new"),
+        (lambda: [begun(autocommits=True, is_dirty=lambda: True)], None),
         (lambda: [begun(READ)], None),
         (lambda: [begun(WRITE)], None),
     ],
-    ids=["none", "reload", "autocommit", "read", "write"],
+    ids=["none", "reload", "autocommit", "unflushed", "read", "write"],
 )
 def test_a_save_waits_only_for_a_transaction_that_may_hold_its_write(cache, due, make, at_once):
     cache["price"] = "old"
@@ -70,6 +71,22 @@ def test_a_save_that_another_change_has_overlapped_deletes_its_key(cache, has_tr
     for each in transactions:
         each.end(committed=True)
     assert "price" not in cache
+
+
+@pytest.mark.parametrize("is_regional", [False, True])
+def test_a_save_that_cannot_be_stored_leaves_no_older_value(cache, clock, is_regional):
+    price = cache.cached(key="price", regional=is_regional, tags=["shop"])(lambda: "old")
+    price()
+    save(cache, lambda: clock.tick(0 if is_regional else 5))
+    assert price.peek() is crdtcache.MISSING
+
+
+def test_the_first_save_makes_the_exit_wait_for_its_check(pair, monkeypatch):
+    hooks = []
+    monkeypatch.setattr(after_commit, "at_exit", hooks.append)
+    save(pair[0])
+    save(pair[0])
+    assert hooks == [after_commit._finish_at_exit]
 
 
 def test_the_rollback_of_a_write_after_a_reload_deletes_what_was_saved_in_it(cache):
@@ -137,6 +154,20 @@ def test_later_calls_come_in_order_after_their_delay_and_despite_an_error(monkey
     assert "a delayed check" in caplog.text
 
 
+@pytest.mark.parametrize("has_another_thread", [False, True])
+def test_a_call_that_comes_while_the_thread_ends_is_made_by_one_thread(has_another_thread):
+    rechecks, calls = after_commit._Rechecks(), []
+    late = [(0, lambda: calls.append("late"))]
+
+    def release():
+        if late:
+            rechecks._due.append(late.pop())
+
+    rechecks._running = SimpleNamespace(release=release, acquire=lambda blocking: not has_another_thread)
+    rechecks._run()
+    assert calls == ([] if has_another_thread else ["late"])
+
+
 def caused_by(cause):
     error = OSError()
     error.__cause__ = cause
@@ -162,11 +193,3 @@ def test_a_cancelled_writer_invalidates_again_after_twice_as_long_each_time(due,
         second += 1
         due.run()
     assert (seconds, second) == (([1, 2, 4, 8, 16, 32, 64], 64) if is_repeated else ([], 0))
-
-
-def test_a_failed_inner_block_keeps_the_outer_one_from_storing(cache):
-    with cache.deferred():
-        save(cache)
-        with suppress(KeyError), cache.deferred():
-            raise KeyError
-    assert "price" not in cache

@@ -1,6 +1,6 @@
 """The tracker of a Django connection, on an object with the attributes that it reads."""
 
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from functools import partial
 from types import SimpleNamespace
 
@@ -167,3 +167,15 @@ def test_the_open_transactions_of_this_thread_are_the_callers(connection, monkey
     )
     with connection.atomic():
         assert current() == ((transaction_of(connection),) if is_configured else ())
+
+
+@pytest.mark.parametrize("has_copy", [False, True])
+def test_a_copy_by_the_debug_cursor_counts_as_a_statement(connection, monkeypatch, has_copy):
+    cursor = type("Cursor", (), {"db": connection} | ({"copy": lambda *_: nullcontext()} if has_copy else {}))
+    monkeypatch.setattr(django_hooks, "imported", lambda _: SimpleNamespace(CursorDebugWrapper=cursor))
+    django_hooks._follow_logged_copies()
+    with connection.atomic():
+        if "copy" in vars(cursor):
+            with cursor().copy("COPY item FROM STDIN"):
+                pass
+        assert transaction_of(connection).wrote is has_copy

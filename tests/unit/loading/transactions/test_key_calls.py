@@ -176,3 +176,29 @@ def test_a_rollback_leaves_what_has_replaced_a_copy(cache):
     cache.incr("counted")
     transaction.end(committed=False)
     assert dict(cache) == {"own": 2, "other": 2, "counted": 2}
+
+
+def test_a_delete_with_its_tag_repeats_both(cache):
+    transaction = begun(WRITE)
+    key_calls.delete(Internals(cache).loads, "k", "__tag__:team")
+    elsewhere(cache.set, "other", "old", tags=["team"])
+    transaction.end(committed=True)
+    assert "other" not in cache
+
+
+def test_a_transaction_without_a_write_forgets_its_clears_beyond_a_limit(cache, monkeypatch):
+    monkeypatch.setattr(key_calls, "MOST_BEFORE_A_WRITE", 2)
+    transaction = begun(READ)
+    for name in "abc":
+        cache.namespace(name).clear()
+    transaction.note(WRITE)
+    elsewhere(cache.set_many, {"a:1": "old", "c:1": "old"})
+    transaction.end(committed=True)
+    assert [*cache] == ["a:1"]
+
+
+def test_the_delete_of_a_finalizer_is_no_part_of_the_transaction_that_it_interrupts(cache):
+    transaction = begun(WRITE)
+    with cache._assembly.state.lock:
+        key_calls.repeat_deletes(Internals(cache).loads, ["k"])
+    assert not transaction.key_calls

@@ -150,6 +150,15 @@ def test_a_transaction_invalidates_at_its_first_write_and_at_its_end(cache, is_c
     assert not remaining()
 
 
+def test_the_read_of_a_writer_inside_a_run_belongs_to_that_run(cache):
+    table = Table(cache)
+    save = cache.writes("saved", tags=["team"])(lambda: table.note_read())  # noqa: PLW0108
+    cache.get_or_set("outer", save)
+    assert "outer" in cache
+    table.note_write(None)
+    assert "outer" not in cache
+
+
 def test_a_query_during_the_storing_of_a_result_is_refused(cache):
     with assigned(is_result, True), pytest.raises(EncodeError, match="list"):
         declared(Table(cache)).changed_by(READ)
@@ -215,7 +224,7 @@ def test_only_a_page_ends_with_what_its_request_has_read_before_it(cache, monkey
     assert tables.conclusions.count(tables._add_table_tags) == 1
 
 
-@pytest.mark.parametrize("source", ["table", "function", "other tag"])
+@pytest.mark.parametrize("source", ["table", "function", "other tag", "nothing"])
 def test_the_default_of_a_framework_gets_tags_only_from_a_table(cache, source):
     table = Table(cache)
     loads = Internals(cache).loads
@@ -223,6 +232,7 @@ def test_the_default_of_a_framework_gets_tags_only_from_a_table(cache, source):
         "table": table.note_read,
         "function": cache.cached(key="inner")(lambda: table.note_read()),  # noqa: PLW0108
         "other tag": cache.cached(key="inner", tags=["team"])(lambda: 1),
+        "nothing": bool,
     }
     runs = []
 
@@ -231,6 +241,6 @@ def test_the_default_of_a_framework_gets_tags_only_from_a_table(cache, source):
         runs[0].block()
 
     cache.get_or_set("outer", outer)
-    assert bool(runs[0].tag_versions()) is (source != "other tag")
+    assert bool(runs[0].tag_versions()) is (source in ("table", "function"))
     table.note_write(None)
-    assert ("outer" in cache) is (source == "other tag")
+    assert ("outer" in cache) is (source in ("other tag", "nothing"))

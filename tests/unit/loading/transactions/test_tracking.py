@@ -106,7 +106,7 @@ def test_a_rollback_to_a_savepoint_undoes_only_what_has_followed_it(done):
         transaction.note(f"SAVEPOINT {name}")
     transaction.note("RELEASE c")
     transaction.note(READ)
-    assert done == []
+    assert (done, transaction.has_lost_a_part) == ([], False)
     transaction.note("ROLLBACK TO b")
     assert done == ["c"]
     transaction.end(committed=True)
@@ -262,6 +262,12 @@ def test_only_a_writing_request_rejects_cached_rows_and_it_holds_nothing_back(mo
     finally:
         if scope:
             request_scope.end(scope, begun)
+
+
+def test_a_context_forgets_the_writing_request_after_its_end():
+    entered.set((writing_request,))
+    assert not tracking.is_in_doubt("row")
+    assert entered.get() == ()
 
 
 def test_a_hit_is_in_doubt_while_an_open_transaction_has_changed_a_key_or_rejects_it(done):
