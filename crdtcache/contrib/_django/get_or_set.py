@@ -83,9 +83,10 @@ class DefaultStore(Adapter):
         internals = self._first_use.internals
         if not internals.has_changed(key, began):
             note_entry(internals.loads, key, is_copy=True)
-        elif (entry := internals.loads.reader.visible(key)) is None or not was_set(entry):
+            return
+        if (entry := internals.loads.reader.visible(key)) is None or not was_set(entry):
             self._first_use.node().delete(key)
-            internals.note_fill(key, is_stored=False)
+        internals.note_fill(key, is_stored=False)
 
     def _replace_unusable(self, key: str, copy: Encoded, ttl: float | None, began: Moment) -> None:
         """Let `copy` replace an entry of `key` that is unreadable, too old or evicted everywhere."""
