@@ -175,9 +175,6 @@ print("stopped", flush=True)
 CASES = [
     ("werkzeug", "werkzeug", "_on_close", FLASK + ON_CLOSE, "ran ran"),
     ("flask-smorest", "flask_smorest", "_apidoc", FLASK + ETAG, "1 2"),
-    ("dishka", "dishka", "__dishka_orig_func__", FLASK + INJECT, "500 500"),
-    ("fastapi", "fastapi", "iter_route_contexts", ROUTER, "text\nrefused"),
-    ("fastapi", "fastapi", "original_route", ROUTER, "text\nrefused"),
     ("pydantic", "pydantic", "__pydantic_generic_metadata__", MODELS, "refused"),
     ("uvicorn", "uvicorn", "_captured_signals", SIGTERM, "closed\nstopped"),
 ]
@@ -193,6 +190,17 @@ def test_the_cache_warns_once_and_takes_the_safe_way(tmp_path, library, package,
 @pytest.mark.parametrize(("part", "program"), [("_session", TOKENS), ("_after_request_functions", AFTER_THIS_REQUEST)])
 def test_a_cached_view_of_flask_raises(tmp_path, part, program):
     assert f"KeyError: '{part}'" in without(part, "flask", FLASK + program, tmp_path)[1]
+
+
+@pytest.mark.parametrize("part", ["iter_route_contexts", "original_route"])
+def test_a_cached_route_of_fastapi_raises(tmp_path, part):
+    assert without(part, "fastapi", ROUTER, tmp_path)[0] == "text\nrefused"
+
+
+def test_a_cached_view_below_inject_raises(tmp_path):
+    output, log = without("__dishka_orig_func__", "dishka", FLASK + INJECT, tmp_path)
+    assert output == "500 500"
+    assert "no attribute '__dishka_orig_func__'" in log
 
 
 CACHED_HASH = """
