@@ -181,15 +181,15 @@ def _contents(
 
 def _checked_pair(value: tuple[Any, ...], state: int, version: tuple[int, int]) -> tuple[int, int]:
     """The version that a tombstone has removed, or the size and hash of a ghost's value."""
-    if state not in (DEAD, GHOST):
-        raise FrameError("two numbers as a value")
     first, second = value
-    pair = as_number(first), as_origin(second)
-    if state == DEAD and pair >= version:
+    are_numbers = first.__class__ is second.__class__ is int and first >= 0 and second > 0  # MessagePack has 64 bits
+    if not (are_numbers and state in (DEAD, GHOST)):
+        raise FrameError("a pair that is neither a removed version nor the size and hash of a value")
+    if state == DEAD and value >= version:
         raise FrameError("a removal of what was written after it")
     if state == GHOST and not first:
         raise FrameError("a large value of 0 bytes")
-    return pair
+    return value
 
 
 def _unpacked(values: tuple[Any, ...], packed: Any) -> Sequence[Any]:

@@ -40,7 +40,7 @@ from array import array
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import accumulate, batched, compress, repeat
-from operator import is_
+from operator import is_, itemgetter
 from typing import Any, Final, NamedTuple
 
 import msgpack
@@ -87,8 +87,9 @@ def encode_changes(changes: Sequence[Change]) -> bytes:
 
 def split(changes: Sequence[Change]) -> tuple[EntryColumns, list[Key]]:
     """The stored entries among `changes`, and the forgotten keys."""
-    stored = [(key, entry) for key, entry in changes if entry is not None]
-    return EntryColumns.of(stored), [key for key, entry in changes if entry is None]
+    keys = tuple([key for key, entry in changes if entry is not None])
+    columns = zip(*filter(None, map(itemgetter(1), changes)), strict=True)
+    return EntryColumns(keys, *columns), [key for key, entry in changes if entry is None]
 
 
 def encode_row(stored: EntryColumns, forgotten: Sequence[Key], in_memory: bytes = b"") -> bytes:
