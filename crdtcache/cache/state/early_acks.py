@@ -4,7 +4,7 @@ A removal leaves before its call returns, and the middleware waits only at the e
 that left only then would cost each replica a second turn. So it leaves with the removal, and the middleware takes over
 that wait if nothing was written since.
 
-Decision: only while that pays. After a wait that nobody has taken over, the next requests ask at their ends.
+Decision: only while that pays. Where nobody takes such waits over, only one request in six begins one.
 """
 
 from typing import Final, NamedTuple
@@ -13,7 +13,8 @@ from crdtcache.cache.interfaces.cluster_view import ClusterView, Reach, Replicat
 from crdtcache.core.waits import Wait
 from crdtcache.timeouts import WAIT_S
 
-_PAUSE: Final = 16  # so many requests make up for the acks that one has asked for in vain
+_PENALTY: Final = 6  # so many requests make up for the acks that one has asked for in vain
+_MOST_DEBT: Final = 3 * _PENALTY
 
 
 class AckRequest(NamedTuple):
@@ -35,17 +36,12 @@ class EarlyAcks:
 
     def __init__(self) -> None:
         self._begun: dict[AckRequest, Wait[Replicated]] = {}
-        self._pause = 0
+        self._debt = 0
 
     def begin(self, request: AckRequest) -> None:
-        """Begin that wait, unless a recent one was in vain. The caller is about to send a frame."""
-        if self._begun:
-            self._begun = {}
-            self._pause = _PAUSE
-        elif self._pause > 0:
-            self._pause -= 1
-        else:
-            self._begun = {request: request.begin()}
+        """Begin that wait, unless too many recent ones were in vain. The caller is about to send a frame."""
+        self._debt = max(0, self._debt - 1) + _PENALTY * len(self._begun)
+        self._begun = {request: request.begin()} if self._debt < _MOST_DEBT else {}
 
     def take(self, request: AckRequest) -> Wait[Replicated]:
         """The wait for `request`: the early one if it is the same, or else a new one."""

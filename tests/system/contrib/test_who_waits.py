@@ -241,7 +241,7 @@ def test_a_removal_and_the_wait_of_its_response_share_a_frame(monkeypatch):
         assert [b"basket" in frame for frame in frames if b"replicated" in frame] == [True]
 
 
-def test_a_response_waits_for_a_write_after_that_removal_and_the_next_ones_ask_only_once(monkeypatch):
+def test_a_response_waits_for_a_write_after_that_removal_and_then_few_requests_ask_twice(monkeypatch):
     def delete_and_set(site):
         site.cache.delete("basket")
         sleep(LATE_S / 2)
@@ -250,5 +250,5 @@ def test_a_response_waits_for_a_write_after_that_removal_and_the_next_ones_ask_o
     frames, send = [], FramedSocket.send
     monkeypatch.setattr(FramedSocket, "send", lambda channel, some: frames.extend(some) or send(channel, some))
     with beside_a_late_host() as sim:
-        assert [round_trips(sim, delete_and_set) for _ in range(4)] == [1.5] * 4
-        assert sum(b"replicated" in frame for frame in frames) == 1 + 4
+        assert [round_trips(sim, delete_and_set) for _ in range(16)] == [1.5] * 16
+        assert sum(b"replicated" in frame for frame in frames) == 16 + 6
