@@ -5,11 +5,14 @@ of a miss becomes an object of a subclass that counts. So does any while its hoo
 """
 
 import functools
+import sys
+import traceback
 from collections import Counter
 from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any, Final
 
+from crdtcache.cache.running import inside
 from crdtcache.cache.tenants import read_for_tenant
 
 ALL_HEADERS: Final = "*"
@@ -76,6 +79,26 @@ def _counts_of(target: Any, subclass_of: Callable[[type], type]) -> Counter[str]
     return reads
 
 
+def _excuse_log() -> bool:
+    """Whether a cached function is writing to the log, which is no part of its result. Its `VisitorReads` is told.
+
+    Flask's own handler reads the request for each line, and so does a filter that adds the request's id.
+    """
+    runs = inside.get()
+    if not (runs and runs[-1].visitor):
+        return False
+    for frame, _ in traceback.walk_stack(sys._getframe()):  # noqa: SLF001
+        module = frame.f_globals.get("__name__")
+        if module == "logging":
+            for run in runs:
+                if run.visitor:
+                    run.visitor.has_logged = True
+            return True
+        if module == type(runs[-1]).__module__:  # the run began here, perhaps in a filter
+            break
+    return False
+
+
 @functools.lru_cache(maxsize=64)
 def _counting(kind: Any) -> type:
     def by_name(method: str, *, is_read: bool) -> Callable[..., Any]:
@@ -85,10 +108,10 @@ def _counting(kind: Any) -> type:
                 return getattr(kind, method)(request, name, *value, **named)
             is_read_of_all = name == ALL_ATTRIBUTES and _searched.get() is not request
             if is_read and (is_read_of_all or not name.startswith("__")):
-                if (of_tenant := read_for_tenant.get()) is None:
-                    reads[name] += 1
-                else:
+                if (of_tenant := read_for_tenant.get()) is not None:
                     of_tenant.add(name)
+                elif not _excuse_log():
+                    reads[name] += 1
             with _searched.set(request):
                 return getattr(kind, method)(request, name, *value, **named)
 

@@ -28,23 +28,32 @@ class VisitorReads:
     so only the user counts.
     """
 
+    #: Whether the log has read the visitor. That does not count, but the log may have left a copy in `g`, like a hook.
+    has_logged = False
+
     def __init__(self, request: Any, tenants: Tenants, *, has_key_function: bool) -> None:
         self._g = sys.modules["flask"].g._get_current_object()  # noqa: SLF001 - public, by Flask's manual
         self._counts = [reads_of(request), reads_of(flask_context()), reads_of(self._g)]
         self._before = [each.copy() for each in self._counts]
-        shared = {_QUERY_LOG}
-        tenants.suffix(reads=shared)
-        self._left_by_hooks = set() if has_key_function else uncounted_vars(self._g).keys() - shared
+        self._shared = {_QUERY_LOG}
+        tenants.suffix(reads=self._shared)
+        self._has_key_function = has_key_function
+        self._left_by_hooks = self._left_in_g()
         _defer_user_of_templates()
 
     def names(self) -> list[str]:
         """What has been read, as its code spells it."""
+        if self.has_logged:
+            self._left_by_hooks |= self._left_in_g()
         of_request, of_context, of_g = (now - before for now, before in zip(self._counts, self._before, strict=True))
         return [
             *(["session"] if "session" in of_context or "flashes" in of_context else []),
             *(f"g.{name}" for name in of_g if self._is_of_visitor(name)),
             *(f"request.{name}" for name in of_request if name not in _OF_THE_ROUTE),
         ]
+
+    def _left_in_g(self) -> set[str]:
+        return set() if self._has_key_function else uncounted_vars(self._g).keys() - self._shared
 
     def _is_of_visitor(self, name: str) -> bool:
         """Whether this attribute of `g` may differ between visitors. A resource, such as a connection, does not."""

@@ -1,6 +1,7 @@
 """A result that has read the visitor of Flask serves nobody else."""
 
 import io
+import logging
 import threading
 
 import pytest
@@ -58,6 +59,38 @@ def test_a_run_that_reads_only_the_app_is_stored(node):
 
     assert [visit(name, footer) for name in ("Ada", "Bob")] == ["/ False"] * 2
     assert len(runs) == 1
+
+
+def log_that_calls(read):
+    log = logging.Logger("of the site")  # noqa: LOG001 - no other test is to find its filter
+    log.addHandler(logging.NullHandler())
+    log.addFilter(lambda record: [read()])
+    return log
+
+
+@pytest.mark.parametrize("read", READS)
+def test_what_the_log_reads_of_the_visitor_does_not_count(node, read):
+    log, runs = log_that_calls(READS[read]), []
+    log.addHandler(needed("flask.logging").default_handler)
+    inner = node.cached(key="inner")(lambda: log.warning("asking the database"))
+    outer = node.cached(key="outer")(lambda: runs.append(1) or inner())
+    for name in ("Ada", "Bob"):
+        visit(name, outer)
+    assert len(runs) == 1
+
+
+def test_a_copy_that_the_log_leaves_in_g_is_of_the_visitor(node):
+    log = log_that_calls(lambda: flask.g.setdefault("language", flask.request.args["name"]))
+    language = node.cached(key="language")(lambda: log.warning("asking") or flask.g.language)
+    assert [visit(name, language) for name in ("Ada", "Bob")] == ["Ada", "Bob"]
+
+
+def test_a_cached_function_that_the_log_calls_still_reads_its_visitor(node):
+    name_of, names = node.cached(key="name")(READS["session"]), []
+    log = log_that_calls(lambda: names.append(name_of()))
+    for name in ("Ada", "Bob"):
+        visit(name, lambda: log.warning("a visit"))
+    assert names == ["Ada", "Bob"]
 
 
 def test_what_names_the_tenant_is_no_read_of_the_visitor():
