@@ -199,6 +199,8 @@ def test_each_language_and_time_zone_has_a_result_and_each_removal_ends_all():
         (one, lambda: cache.delete("text:1")),
         (one, lambda: cache.delete_many(["other", "text:1"])),
         (one, lambda: asyncio.run(cache.adelete("text:1"))),
+        (one, lambda: cache.delete_pattern("*:1")),
+        (one, lambda: cache.delete_pattern("text:*")),
         (one, lambda: invalidates("text:{n}")(lambda n: None)(1)),
         (unnamed, lambda: unnamed.invalidate("1")),
         (lambda n: many([n])[n], lambda: many.invalidate([1])),
