@@ -21,7 +21,7 @@ def put_save(
     """
     backend = state.backend
     entry = backend.entry(key, reading)
-    if entry is None or key in state.table.sums or state.remote.is_counter(key, state.table):
+    if entry is None or state.remote.is_counter(key, state.table):
         return backend.put(key, value, expires_at, reading)  # only a plain write resets all registers of a counter
     may_lack_removals = state.cluster.in_sync.is_out or (not has_own_tag and bool(state.cluster.cuts().unreachable))
     began = just_after(changed_at(entry)) if may_lack_removals else backend.began(key, reading)
