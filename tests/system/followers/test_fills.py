@@ -4,6 +4,7 @@ import pytest
 
 from crdtcache.cache.state.node_state import NodeState
 from crdtcache.contrib._shared.internals import Internals
+from crdtcache.core.order import Write, kind_of_write
 from crdtcache.core.wire import replica_calls
 from crdtcache.loading.loader_api import LoaderApi
 from tests.system.followers.support import led
@@ -60,6 +61,7 @@ def test_a_batch_asks_the_replica_only_about_the_keys_that_others_have_written()
             elsewhere(replica.set_many, dict.fromkeys(keys[1:3], "theirs"))
             assert elsewhere(replica.wait_replicated, to="region", timeout=30).ok
             follower.set_many(dict.fromkeys(keys, "row"))
+        assert follower.stats()["dropped_fills"] == 2
         assert follower.wait_replicated(timeout=30).ok
         assert dict(replica) == {"calm": "row", "replaced": "row", "deleted and replaced": "theirs"}
 
@@ -77,16 +79,21 @@ def test_without_that_answer_only_a_fill_with_tags_is_dropped(monkeypatch, tags,
         assert replica["k"] == left
 
 
-def test_a_fill_with_tags_is_dropped_while_the_replica_is_being_replaced(monkeypatch):
+@pytest.mark.parametrize("doubt", ["is being replaced", "is silent about the tag"])
+def test_a_fill_with_tags_is_dropped_while_the_replica(monkeypatch, doubt):
     with led() as (replica, follower):
         with request():
             assert not follower.get_many(["roster", "plain"])
             with monkeypatch.context() as patch:
-                patch.setattr(NodeState, "trusts_misses", lambda _: False)
+                if doubt == "is being replaced":
+                    patch.setattr(NodeState, "trusts_misses", lambda _: False)
+                else:
+                    patch.setattr(type(follower._state.remote), "is_unanswered", lambda _, key: key.endswith("team"))
                 follower.set("roster", "old", tags=["team"])
-                follower.set("plain", "row")
+                follower.set_many({"plain": "row"})
         assert follower.wait_replicated(timeout=30).ok
         assert dict(replica) == {"plain": "row"}
+        assert kind_of_write(Internals(replica).loads.reader.visible("plain")) is Write.FILL
 
 
 def test_an_async_fill_awaits_the_entry_of_its_key_only_if_the_follower_lacks_it(monkeypatch):

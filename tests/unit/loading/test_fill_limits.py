@@ -1,12 +1,14 @@
 """Which `set` is no fill, for how long a miss is noted, and what a fill keeps of a plain `set`."""
 
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 
 import pytest
 
 from crdtcache import Node, ValueTooLarge
+from crdtcache.cache.arguments import Deadline
+from crdtcache.cache.writing import Writer
 from crdtcache.contrib._shared.internals import Internals
-from crdtcache.core.entry import EXPIRES
+from crdtcache.core.entry import EXPIRES, VALUE
 from crdtcache.core.order import Write, kind_of_write
 from crdtcache.loading import fills
 from crdtcache.testing import FakeClock
@@ -41,12 +43,43 @@ def test_a_set_with_a_condition_a_pin_or_a_deadline_is_no_fill(cache, clock):
     assert after_a_delete(cache, lambda: cache.set("k", 1, 60, pin=True))
     cache.delete("k")
     assert after_a_delete(cache, lambda: cache.set("k", 1, keep_ttl=True))
-    carts = cache.namespace("cart", sliding=True)
+    cache.delete("k")
+    deadline = Deadline(Internals(cache).loads.now_ms() / 1_000 + 60)
+    assert after_a_delete(cache, lambda: cache.set("k", 1, expires_at=deadline))
     with request():
-        cache.get_many(["absent", "cart:1"])
+        cache.get("absent")
         assert cache.set("absent", 1, if_present=True) is None
-        elsewhere(cache.delete, "cart:1")
-        assert carts.set("1", 1, expires_at=Internals(cache).loads.now_ms() / 1_000 + 60)
+
+
+@pytest.mark.replica_only("it holds the lock of the node")
+@pytest.mark.parametrize("interrupting", ["get", "set"])
+def test_the_calls_of_a_finalizer_are_no_part_of_the_request_that_it_interrupts(cache, interrupting):
+    locks = {"get": nullcontext(), "set": nullcontext(), interrupting: cache._assembly.state.lock}
+    with request():
+        with locks["get"]:
+            cache.get("k")
+        elsewhere(cache.delete, "k")
+        with locks["set"]:
+            cache["k"] = 1
+    cache.delete("other")  # the next change makes the postponed ones
+    assert cache["k"] == 1
+
+
+@pytest.mark.replica_only("it changes the map of the replica")
+@pytest.mark.parametrize("tags", [[], ["team"]], ids=str)
+def test_a_fill_that_the_map_refuses_is_tried_as_a_plain_set(cache, monkeypatch, tags):
+    monkeypatch.setattr(type(cache._assembly.state.backend), "put_loaded", lambda *_, **__: None)
+    monkeypatch.setattr(Writer, "set_stored", lambda *_: "plain")
+    with request():
+        cache.get("k")
+        assert cache.set("k", 1, tags=tags) == "plain"
+
+
+def test_a_fill_without_tags_is_stored_as_its_bare_value(cache):
+    with request():
+        cache.get("k")
+        cache.set_many({"k": 7})
+    assert entry_of(cache, "k")[VALUE] == 7
 
 
 @pytest.mark.replica_only("a follower's clock cannot go back alone")
@@ -183,6 +216,7 @@ def test_a_regional_fill_ends_the_plain_value_and_is_not_dropped_by_an_earlier_d
     with request():
         fill(users, "ada", "row")
         fill(users, "bob", "row")
+    assert kind_of_write(Internals(cache).loads.reader.visible(users.key("bob"))) is Write.FILL
     assert (users.get_many(["ada", "bob"]), cache.get("user:bob")) == ({"ada": "row", "bob": "row"}, None)
 
 

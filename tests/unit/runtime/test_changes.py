@@ -1,12 +1,15 @@
 """`Changes` on a node whose peer has a clock that may be slow."""
 
+from types import SimpleNamespace
+
 import pytest
 
 from crdtcache import Node
 from crdtcache.cache import changes as module
 from crdtcache.cache.tags import tag_keys
 from crdtcache.contrib._shared.internals import Internals
-from crdtcache.core.entry import OWN_TAG
+from crdtcache.core.entry import OWN_TAG, dead_entry
+from crdtcache.core.map.pattern_deletes import KeyPattern
 from crdtcache.loading.transactions import after_commit
 from crdtcache.testing import FakeClock
 from tests.memory import MemoryCluster
@@ -67,6 +70,21 @@ def test_a_later_write_counts_unless_it_is_a_load(pair, write, counts, writer):
     write(pair[writer])
     pair.advance("100ms")
     assert has_changed(pair[0], "k", moment) is counts
+
+
+def test_the_delete_of_a_pattern_counts_for_a_key_that_this_node_has_written(pair):
+    pair[0]["menu:en"] = 1
+    pair.advance("1s")
+    moment = changes_of(pair[0]).now()
+    pair.advance("10ms")
+    Internals(pair[0]).note_pattern_delete(KeyPattern("", "menu:*", ""))
+    assert has_changed(pair[0], "menu:en", moment)
+
+
+@pytest.mark.parametrize(("shared", "heard"), [(None, 0), (dead_entry(0, 0, as_of=640), 0), (dead_entry(640, 7), 640)])
+def test_a_worker_has_heard_of_a_change_that_shared_memory_shows_with_its_stamp(shared, heard):
+    table = SimpleNamespace(entries={}, shared_version=lambda *_: shared)
+    assert module.Changes(SimpleNamespace(table=table, remote=SimpleNamespace(exists=True))).heard(TEAM) == heard
 
 
 def test_a_save_counts_until_it_has_ended(pair):
