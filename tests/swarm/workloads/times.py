@@ -127,6 +127,6 @@ def _of_a_wait(call, promises):
         allowed_s = _LIMITS_S[call.name] + _CALM_S
         if call.is_confirmed and call.name in ("log_in", "redeem"):
             allowed_s += 1  # after a wait in vain, the middleware waits too
-        if call.name == "change" and call.args[1].endswith("pattern"):
+        if call.name == "change" and call.args[-1].endswith("pattern"):
             allowed_s += 2  # a scan first waits for the results in transit (docs/waiting.md)
         yield Check("a wait ends at its timeout", took_s <= allowed_s, (call,))
