@@ -72,8 +72,7 @@ def placed(set_up: SetUp) -> Iterator[None]:
         seeds = found["peers"][set_up.n :]
         if machine.name in set_up.replica_hosts:
             return {**found, "peers": seeds, "one_copy_per_host": False}
-        now = current().scheduler.engine.now
-        machine.clock.step(now, round(1_000 * errors.get(machine.name, 0)) - machine.clock.error_ms(now))
+        machine.clock.skew_ms = round(1_000 * errors.get(machine.name, 0))
         return {**found, "peers": seeds, "follow": True, "path": None}
 
     with pytest.MonkeyPatch.context() as patch:

@@ -108,8 +108,7 @@ def _link(kind: str, by: float = 0) -> Fault:
 
 
 def _narrow(sim: Simulation, pair: Pair, seconds: int) -> None:
-    regions = list(dict.fromkeys(host.partition("-")[0] for host in sim.hosts))
-    sim._faults._network.throttle(*map(regions.index, pair), 100_000)
+    _link("throttle", 100_000)(sim, pair, seconds)
     sim.request("flood", seconds, at=f"{pair[0]}-1")
 
 
