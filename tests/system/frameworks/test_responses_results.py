@@ -16,6 +16,7 @@ from flask_caching import Cache
 
 from crdtcache import ConfigError, Node
 from crdtcache.contrib.responses import cached_response, cached_view
+from crdtcache.contrib.sessions import Sessions
 from crdtcache.core.partitions import Cuts
 from crdtcache.loading.functions import shown_results
 from crdtcache.testing import FakeClock, LocalCluster
@@ -172,6 +173,31 @@ def test_a_result_that_expires_in_the_stale_time_of_a_page_changes_neither_its_t
     divisors.append(0)
     assert shown(web) == (1, "crdtcache; fwd=stale")
     shop.price.put(5, "tea")  # a number in a tag would mean keep_stale
+    with pytest.raises(ZeroDivisionError):
+        web.get("/")
+
+
+@pytest.mark.parametrize("session_s", [1_800, 3_500, 7_200])
+def test_a_page_of_a_user_is_a_fallback_even_if_the_session_is_shorter_than_its_stale_time(session_s):
+    cache = Node(clock=(clock := FakeClock()))
+    shop = Shop(cache, {"tea": 1}, ttl=60, stale_ttl="1h")
+    sessions = Sessions(cache, ttl=session_s)
+    token = sessions.log_in(7)
+    divisors = [1]
+
+    def read():
+        sessions.get(token)
+        return [shop.price("tea") // divisors[-1]]
+
+    web = site_with(read, cache, stale_ttl="1h", stale_on=ZeroDivisionError)
+    assert statuses(web) == [MISS, HIT]
+    clock.tick(59)
+    assert shown(web) == (1, HIT)
+    divisors.append(0)
+    for seconds in (2, 1_500):
+        clock.tick(seconds)
+        assert shown(web) == (1, "crdtcache; fwd=stale")
+    clock.tick(min(session_s * 1.04, 3_660) - 1_560)
     with pytest.raises(ZeroDivisionError):
         web.get("/")
 
