@@ -7,19 +7,15 @@ import functools
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from contextvars import ContextVar, copy_context
-from typing import Any, Final
-from weakref import WeakKeyDictionary
+from typing import Any
 
 from crdtcache.process import request_scope
 from crdtcache.process.import_hooks import imported, when_imported
 
-#: For each request, the variables that its dependencies have set, with their values before and after.
-_changes: Final[WeakKeyDictionary[object, list[tuple[ContextVar[Any], Any, Any]]]] = WeakKeyDictionary()
-
 
 def lost_values() -> list[tuple[ContextVar[Any], Any]]:
     """Each variable that a dependency of the caller's request has set in vain, with the value that was lost."""
-    changes = _changes.get(scope, ()) if _changes and (scope := request_scope.current()) else ()
+    changes = scope.variables if (scope := request_scope.current()) else ()
     return [(variable, after) for variable, before, after in changes if variable.get(None) is before]
 
 
@@ -41,7 +37,7 @@ def _watched[T](call: Callable[[], T]) -> T:
     result = call()
     for variable, value in copy_context().items():
         if value is not before.get(variable) and (scope := request_scope.current()):
-            _changes.setdefault(scope, []).append((variable, before.get(variable), value))
+            scope.variables += ((variable, before.get(variable), value),)
     return result
 
 

@@ -1,6 +1,8 @@
 """`tenant=` and the schema maps of sessions keep the results of tenants apart."""
 
 import asyncio
+import gc
+import weakref
 from contextvars import ContextVar
 from dataclasses import dataclass
 from uuid import UUID
@@ -300,3 +302,23 @@ def test_a_dependency_that_loses_no_tenant_is_served(cache, row, runs, kind, see
     get = app_that_chooses(cache, row, kind)
     assert [get("acme"), get("acme")] == [f"1 of {seen}"] * 2
     assert runs == [seen]
+
+
+def test_a_request_that_a_dependency_has_put_into_a_variable_is_freed(cache):
+    fastapi, httpx = needed("fastapi"), needed("httpx")
+    current, requests = ContextVar("current"), weakref.WeakValueDictionary()
+
+    def remember(request: fastapi.Request):
+        current.set(request)
+        requests[id(request)] = request
+
+    app = fastapi.FastAPI(dependencies=[fastapi.Depends(remember)])
+    app.get("/")(lambda: cache.get_or_set("count", len(requests)))
+
+    async def get():
+        async with httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://shop") as client:
+            return (await client.get("/")).json()
+
+    assert asyncio.run(get()) == 1
+    gc.collect()
+    assert not requests
