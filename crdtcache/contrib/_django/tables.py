@@ -195,13 +195,14 @@ def _saving(save_table: Callable[..., bool]) -> Callable[..., bool]:
 def _note_save(former: dict[DeclaredTable, StateTags], row: Any, database: str, fields: Any, *, had_row: bool) -> None:
     """`fields` are the `update_fields`."""
     transaction = transaction_of(connections[database])
-    values = _values_of(row, fields)
-    saved = _with_values(row, database, _as_loaded(row, database) | values) if fields else row
+    values = (_as_loaded(row, database) if fields else {}) | _values_of(row, fields)
+    saved = _with_values(row, database, values) if fields else row
     for table, tags in former.items():
         old = _if_trusted(table, row, tags) if had_row else set()
         table.note_save(transaction, row.pk if had_row else None, old, None if old is None else table.tags_of(saved))
-    if not fields:
-        row._state.crdtcache_loaded = _tables.moments(), [*values], [*values.values()]  # after the mark of its own move
+    # A save of all fields counts as a load after the mark of its own move.
+    loaded = getattr(row._state, _LOADED, [{}])[0] if fields else _tables.moments()
+    row._state.crdtcache_loaded = loaded, [*values], [*values.values()]
 
 
 def _deleting(delete: Callable[..., object]) -> Callable[..., object]:

@@ -12,7 +12,7 @@ from sqlalchemy.orm import NO_VALUE, Mapper, Session
 from sqlalchemy.orm.exc import UnmappedInstanceError
 
 from crdtcache import Node
-from crdtcache.contrib._shared.internals import loads_of
+from crdtcache.contrib._shared.internals import Internals, loads_of
 from crdtcache.contrib._sqlalchemy.watcher import watcher_of
 from crdtcache.errors import ArgumentTypeError
 from crdtcache.loading.loader_api import LoaderApi
@@ -42,7 +42,7 @@ def declare(node: object, model: Any, tags: RowTags | None) -> None:
         raise ArgumentTypeError(f"invalidate_on_commit(cache, model) needs a node first, and got {node!r:.100}")
     if not (isinstance(model, type) and is_mapped(model)):
         raise ArgumentTypeError(f"invalidate_on_commit() got {model!r:.100}, and needs a mapped class")
-    table = _MappedTable(loads_of(node), model, tags)
+    table = _MappedTable(node, model, tags)
     if not _tables.declared:
         for name in "do_execute", "do_executemany", "do_execute_no_params":
             event.listen(Engine, name, functools.partial(_execute, name))
@@ -62,12 +62,14 @@ def declare(node: object, model: Any, tags: RowTags | None) -> None:
 
 
 class _MappedTable(DeclaredTable):
-    """It ends with its node, so that the tests of a program can each declare one."""
+    """It ends with a node that has no peers, so that the tests of a program can each declare one."""
 
-    def __init__(self, cache: LoaderApi, model: Any, tags: RowTags | None) -> None:
+    def __init__(self, node: Node[Any, Any], model: Any, tags: RowTags | None) -> None:
         self._mapper = sqlalchemy.inspect(model)
         super().__init__(model, self._mapper.tables[0].name, tags)
-        self._cache = weakref.ref(cache)
+        self._cache = weakref.ref(loads_of(node))
+        #: A job that only writes to the database may keep no reference to its node, which starts at the first write.
+        self._kept = node if Internals(node).settings.peers else None
 
     def cache(self) -> LoaderApi | None:
         return self._cache()

@@ -27,7 +27,7 @@ from crdtcache.core.order import Moment
 from crdtcache.errors import ArgumentTypeError, EncodeError
 from crdtcache.loading.keys.releases import OWN
 from crdtcache.loading.loader_api import LoaderApi
-from crdtcache.loading.runs import Run, conclusions, running
+from crdtcache.loading.runs import Run, conclusions, inherit, running
 from crdtcache.loading.transactions.sql import first_word, may_write, traits_of
 from crdtcache.loading.transactions.tracking import Transaction, log
 from crdtcache.process import request_scope
@@ -232,11 +232,19 @@ class DefaultRun(Run):
         self._produce = call
         await super().await_()
 
+    def inherit_from(self, reader: object, key: object, tag_versions: TagVersions) -> None:  # noqa: ARG002
+        """Take over the tags of a value that was made from a declared table, as by another `get_or_set`."""
+        if reader is self.cache.reader and _has_table(tag_versions):
+            inherit(self.cache, tag_versions, self.until_ms)
+
     def tag_versions(self) -> TagVersions:
-        """Those for the value. It has none unless the default or a cached function in it has read a declared table."""
+        """Those for the value. It has none unless the default or a value in it has read a declared table."""
         learned = tuple(self.learned or ())
-        has_table = self in _read_by or any(str(key).startswith(PREFIX + _TABLE) for key, _, _ in learned)
-        return learned if has_table else ()
+        return learned if self in _read_by or _has_table(learned) else ()
+
+
+def _has_table(tag_versions: TagVersions) -> bool:
+    return any(str(key).startswith(PREFIX + _TABLE) for key, _, _ in tag_versions)
 
 
 def may_be_loading() -> bool:

@@ -4,6 +4,7 @@ import asyncio
 import gc
 import importlib
 import pickle
+import socket
 import sys
 import weakref
 from contextlib import contextmanager, suppress
@@ -171,8 +172,14 @@ def django_get_or_set():
     from django.core.cache import cache
     from django.db import transaction
 
+    from crdtcache.contrib.django import cached
+
     def add():
         Product.objects.create(shop_id=1)
+
+    @cached(ttl="1h")
+    def part(number):
+        return Product.objects.count() + number
 
     def stale():
         count = Product.objects.count()
@@ -192,6 +199,12 @@ def django_get_or_set():
             assert key in cache, key
             add()
             assert read() == before + 1, key
+    many = cached(ttl="1h", key="many")(lambda: sum(map(part, range(100))))
+    for read in reads["query"], many:
+        before = read()  # so that the default has a hit
+        assert cache.get_or_set("above a hit", read) == cache.get("above a hit") == before
+        add()
+        assert "above a hit" not in cache, read
     assert cache.get_or_set("raced", stale) + 1 == cache.get_or_set("raced", Product.objects.count)
     with transaction.atomic():
         add()
@@ -205,6 +218,19 @@ def django_get_or_set():
     assert cache.get("copy") == 1
     with pytest.raises(StopIteration):
         cache.get_or_set("none", iter(()).__next__)
+
+
+def django_saves_of_single_fields():
+    from crdtcache.contrib.django import invalidate_on_commit
+
+    invalidate_on_commit(shop.Book, tags=lambda row: ["offers"] if row.price == 3 and row.shop_id == 3 else [])
+    book = shop.Book.objects.create(shop_id=1)
+    book.price = 3
+    book.save(update_fields=["price"])
+    book.shop_id = 3
+    with invalidations() as tags:
+        book.save(update_fields=["shop"])
+    assert ":1:offers" in tags
 
 
 def django_locks():
@@ -351,6 +377,16 @@ def sqlalchemy_ended_nodes():
     assert node() is None
     with ending(3), shop.orm.Session(shop.engine) as session, session.begin():
         session.add(Product(shop_id=3))
+
+
+def sqlalchemy_writer_that_keeps_no_node():
+    with socket.create_server(("127.0.0.1", 0)) as peer:
+        writer = Node(listen="127.0.0.1:0", peers=[f"127.0.0.1:{peer.getsockname()[1]}"])
+        shop.invalidate_on_commit(writer, Shop)
+        writer = weakref.ref(writer)
+        gc.collect()
+        assert writer() is not None
+        writer().close()
 
 
 shop.create()
