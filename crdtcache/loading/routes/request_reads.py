@@ -79,7 +79,7 @@ def _counts_of(target: Any, subclass_of: Callable[[type], type]) -> Counter[str]
     return reads
 
 
-def _excuse_log() -> bool:
+def _exempts_log() -> bool:
     """Whether a cached function is writing to the log, which is no part of its result. Its `VisitorReads` is told.
 
     Flask's own handler reads the request for each line, and so does a filter that adds the request's id.
@@ -110,7 +110,7 @@ def _counting(kind: Any) -> type:
             if is_read and (is_read_of_all or not name.startswith("__")):
                 if (of_tenant := read_for_tenant.get()) is not None:
                     of_tenant.add(name)
-                elif not _excuse_log():
+                elif not _exempts_log():
                     reads[name] += 1
             with _searched.set(request):
                 return getattr(kind, method)(request, name, *value, **named)
