@@ -41,15 +41,16 @@ def execute(notebook):
     NotebookClient(notebook, config=config, timeout=60, record_timing=False, coalesce_streams=True).execute()
 
 
-def test_the_first_example_of_the_readme_works_in_a_cell(monkeypatch):
-    monkeypatch.setenv("CRDTCACHE_LISTEN", "127.0.0.1:0")
+def test_the_first_example_of_the_readme_works_in_a_cell():
+    address = f"127.0.0.1:{free_port()}"
     notebook = nbformat.v4.new_notebook()
-    [example] = examples("README.md")
+    typed = examples("README.md", "pycon")[0].replace('["localhost"]', f"[{address!r}], listen={address!r}")
+    example = typed.replace(">>> ", "") + "print(cache['user:42'])"
     waiting = "print(cache.wait_ready(), cache.get_or_set('answer', lambda: 42))\ncache.close()"
     notebook.cells = [nbformat.v4.new_code_cell(cell) for cell in (example, waiting)]
     execute(notebook)
     first, second = (cell.outputs[0]["text"] for cell in notebook.cells)
-    assert first == "{'id': 42}\n"
+    assert first == "{'name': 'Ada'}\n"
     assert second == "True 42\n"
 
 
