@@ -2,6 +2,7 @@
 
 import pytest
 
+from crdtcache.cache.local_add import add_here
 from crdtcache.core.entry import DEAD, STATE
 from crdtcache.core.spread import forwarding, roll_call
 from tests.protocol.following import cluster
@@ -21,12 +22,13 @@ def worker(world):
     return worker
 
 
-def load(worker, key):
+def load(worker, key, *, sends=True):
     """Give the upstream a result, marked as that of a quick load."""
     assert worker.get(key) is None
     assert worker.follower.put_loaded(key, "loaded", 0, worker.follower.began(key, worker.now), worker.now)
     worker.follower.queue.unsent[-1].may_ride = True
-    worker.send()
+    if sends:
+        worker.send()
 
 
 def test_it_wakes_no_link_before_the_next_gossip(world, worker):
@@ -62,6 +64,34 @@ def test_a_delete_on_a_host_that_lacks_it_wins(world, worker):
     world.step(world.tuning.context_ms)
     world.carry()
     assert [world.held(name, "k")[STATE] for name in "abc"] == [DEAD] * 3
+
+
+def add(world, key, *, pin):
+    assert add_here(world["b"].operations, key, "added", 0, world.reading("b"), counter=False, pin=pin)
+    world.carry(("b", "a"), ("b", "c"))
+
+
+@pytest.mark.parametrize("pin", [True, False])
+@pytest.mark.parametrize("keys", ["k", "klmno"], ids=["alone", "in a batch"])
+def test_it_loses_to_an_add_that_has_won_while_it_waited_in_its_worker(world, worker, keys, pin):
+    assert not any(map(worker.get, keys))
+    for key in keys:
+        load(worker, key, sends=False)
+    world.step(20)
+    add(world, "k", pin=pin)
+    worker.put("other", 1)
+    worker.exchange()
+    world.run(5_000)
+    assert [*world.everywhere("k"), worker.get("k")] == ["added"] * 4
+
+
+def test_a_load_that_follows_an_add_replaces_it(world, worker):
+    add(world, "k", pin=True)
+    assert worker.get("k") == "added"
+    worker.follower.put_loaded("k", "loaded", 0, worker.follower.began("k", worker.now), worker.now)
+    worker.exchange()
+    world.carry()
+    assert world.everywhere("k") == ["loaded"] * 3
 
 
 def test_a_roll_call_sends_it_to_all(world, worker):
