@@ -118,7 +118,7 @@ def open_slowly(monkeypatch):
 
     def open_and_pause(roles):
         open_to_host(roles)
-        time.sleep(0.3)
+        time.sleep(0.5)  # each of two workers may need a quarter of a second to look
 
     monkeypatch.setattr(Roles, "open_to_host", open_and_pause)
 
