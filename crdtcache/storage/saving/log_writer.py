@@ -84,12 +84,16 @@ class LogWriter:
         """Whether a compaction is under way or due, so that the next save should follow at once."""
         return self._compaction is not None or self._is_compaction_due()
 
-    def is_idle(self) -> bool:
-        """Whether the last save had nothing to write, and the next one would have nothing either."""
-        if self._idle_at != self._replica.report.journal.replaced or self.is_compacting:
-            return False
+    def skip_save(self) -> bool:
+        """If neither the last save nor the next has anything to write, count that as done. False otherwise."""
         with self._lock:
-            return not self._replica.persistence.unsaved(self._accounted.clear_version)
+            if self._idle_at != self._replica.report.journal.replaced or self.is_compacting:
+                return False
+            if self._replica.persistence.unsaved(self._accounted.clear_version):
+                return False
+            self._number = self._commits.take()
+        self._commits.save(self._number)  # a successor awaits a silent member until a save follows its last frame
+        return True
 
     def save_point(self) -> SavePoint:
         """How far the saves have got."""
