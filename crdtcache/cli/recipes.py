@@ -14,6 +14,7 @@ from crdtcache.config.addresses import Address
 from crdtcache.config.host_defaults import PRODUCTION_FACTOR
 from crdtcache.config.preset import FOLLOWER_BYTES
 
+_LIMIT_FACTOR: Final = PRODUCTION_FACTOR + 1  # one more for the hidden tags of evicted results (docs/memory.md)
 _WORKER_BYTES: Final = 400_000_000  # what a container gets beside the replica, for about four small workers
 _REPLICA_BYTES: Final = 100_000_000  # what `crdtcache serve` and its probe need beside the entries
 _STEP_MIB: Final = 64
@@ -32,12 +33,12 @@ class ServiceFacts(NamedTuple):
     @property
     def memory_mib(self) -> int:
         """The memory limit of its container."""
-        return _mib(PRODUCTION_FACTOR * self.max_bytes + _WORKER_BYTES)
+        return _mib(_LIMIT_FACTOR * self.max_bytes + _WORKER_BYTES)
 
     @property
     def memory_rule(self) -> str:
         """The comment that explains `memory_mib`."""
-        return f"{PRODUCTION_FACTOR} times the URL's max_bytes ({self.max_bytes / 1e6:.0f} MB), plus your workers"
+        return f"{_LIMIT_FACTOR} times the URL's max_bytes ({self.max_bytes / 1e6:.0f} MB), plus your workers"
 
 
 def _mib(size: int) -> int:
@@ -141,7 +142,7 @@ def kubernetes_following(service: ServiceFacts) -> str:
 
 def _replica_set(service: ServiceFacts, label: str) -> str:
     app = service.app
-    memory_mib = _mib(PRODUCTION_FACTOR * service.max_bytes + _REPLICA_BYTES)
+    memory_mib = _mib(_LIMIT_FACTOR * service.max_bytes + _REPLICA_BYTES)
     volume_gib = ceil((service.max_disk_bytes + 3 * service.max_bytes) / (1 << 30))
     return f"""\
 apiVersion: apps/v1
@@ -167,7 +168,7 @@ spec:
         - name: cache
           image: {app}/web      # any image with crdtcache; pin it, so that a deploy of the service leaves it running
           command: [crdtcache, serve]
-          resources:                  # {PRODUCTION_FACTOR} times the URL's max_bytes, plus the program
+          resources:                  # {_LIMIT_FACTOR} times the URL's max_bytes, plus the program
             requests: {{cpu: 500m}}
             limits: {{memory: {memory_mib}Mi}}
           {_variables(app)}

@@ -182,7 +182,7 @@ def test_the_manifest_fits_its_url(init):
         {"name": "CRDTCACHE_URL", "valueFrom": {"secretKeyRef": {"name": "my-shop-cache", "key": "CRDTCACHE_URL"}}}
     ]
     assert settings.max_bytes == 256_000_000
-    assert container["resources"]["limits"] == {"memory": "1152Mi"}
+    assert container["resources"]["limits"] == {"memory": "1408Mi"}
 
 
 @pytest.mark.parametrize("line", ["shop", "shop --follow", "No eu=no --follow --path '/é: #1'"])
@@ -215,7 +215,7 @@ def test_the_web_pods_of_a_manifest_follow_its_replicas(init, monkeypatch):
 
     monkeypatch.setenv("CRDTCACHE_URL", f"{url}&max_bytes=2GB&max_disk_bytes=10GB")
     _, larger, _, same_web, _ = needed("yaml").safe_load_all(init("--kubernetes --follow").out)
-    assert larger["spec"]["template"]["spec"]["containers"][0]["resources"]["limits"] == {"memory": "5824Mi"}
+    assert larger["spec"]["template"]["spec"]["containers"][0]["resources"]["limits"] == {"memory": "7744Mi"}
     assert larger["spec"]["volumeClaimTemplates"][0]["spec"]["resources"]["requests"] == {"storage": "15Gi"}
     assert same_web == web
 
@@ -232,7 +232,7 @@ def test_the_files_of_a_running_cluster_keep_its_name_port_and_size(init, monkey
     service, *_ = needed("yaml").safe_load_all(init("--kubernetes").out)
     assert service["metadata"]["name"] == "web-cache"
     web = needed("yaml").safe_load(init("--compose").out)["services"]["web"]
-    assert (web["mem_limit"], web["volumes"]) == ("3264m", [f"cache:{SEVEN['PATH']}"])
+    assert (web["mem_limit"], web["volumes"]) == ("4224m", [f"cache:{SEVEN['PATH']}"])
     assert web["ports"][1].endswith(f":{service['spec']['ports'][0]['port']}")
 
 
@@ -273,7 +273,7 @@ def test_compose_restarts_the_service_and_takes_its_size_from_the_url(init, monk
     monkeypatch.setenv("CRDTCACHE_URL", f"{url}&max_bytes=2GB")
     web = needed("yaml").safe_load(init("--compose").out)["services"]["web"]
     assert list(web["environment"]) == ["CRDTCACHE_URL", "CRDTCACHE_ADVERTISE"]
-    assert (web["mem_limit"], web["restart"]) == ("6144m", "unless-stopped")
+    assert (web["mem_limit"], web["restart"]) == ("8064m", "unless-stopped")
 
 
 def test_yaml_reads_odd_names_back(init):
