@@ -6,7 +6,7 @@ survivor needs a test, or its code is not needed, or it changes no behaviour: re
 
 All drawn mutants are compiled into the modules at import, each behind a switch. A first pass notes which tests reach
 which switch. Then a forked child turns one switch on and runs only those tests, so most mutants take under a second.
-A test reaches a condition that is fixed as true only if that condition is false at some time, and the other way round.
+If a mutant fixes a condition as true, the tests that see it false come first, and the other way round.
 Processes that a test starts have no mutants.
 
 Decision: a driver of our own. The tools on PyPI try all mutants of a file in order. This needs a random sample of many
@@ -123,17 +123,18 @@ class Switches(ast.NodeTransformer):
     """Compiles the mutants into their modules. `on` is the number of the active one."""
 
     def __init__(self, drawn: dict[int, Mutant]) -> None:
-        self.drawn, self.on, self.reached = drawn, -1, set()
+        self.drawn, self.on = drawn, -1
+        self.passed: set[int] = set()  # the mutants whose code has run
+        self.contradicted: set[int] = set()  # those whose fixed condition has had the other value
 
     def is_on(self, number: int) -> bool:
-        if self.drawn[number].change.condition is None:
-            self.reached.add(number)
+        self.passed.add(number)
         return number == self.on
 
     def watch(self, number: int, condition: object) -> object:
         """Note whether the value of a `condition` differs from the one that a mutant gives it."""
         if condition is not self.drawn[number].change.fixed:
-            self.reached.add(number)
+            self.contradicted.add(number)
         return condition
 
     def visit(self, node: ast.AST) -> ast.AST:
@@ -209,8 +210,12 @@ class Hunt:
         catchers: dict[tuple[Path, str], set[str]] = defaultdict(set)  # a test often catches several of one function
         for number, mutant in self.switches.drawn.items():
             proven = catchers[mutant.path, mutant.name.partition(":")[0]]
-            tests = [(name, seconds) for name, seconds, reached in survey if number in reached]
-            tests.sort(key=lambda test: test[1] / (10 if test[0] in proven else 1))
+            ranked = sorted(
+                (number not in contradicted, seconds / (10 if name in proven else 1), name, seconds)
+                for name, seconds, passed, contradicted in survey
+                if number in passed
+            )
+            tests = [(name, seconds) for _, _, name, seconds in ranked]
             catcher = forked(partial(self._catcher, number, tests)) if tests else ""
             proven.add(catcher)
             verdict = "caught: it hangs" if catcher is None else f"caught by {catcher}" if catcher else "SURVIVED"
@@ -219,13 +224,15 @@ class Hunt:
             sys.stdout.flush()
         return True
 
-    def _survey(self) -> list[tuple[str, float, set[int]]]:
-        """Each test that passes without a mutant: its name, its time, and the switches that it reaches."""
+    def _survey(self) -> list[tuple[str, float, set[int], set[int]]]:
+        """Each test that passes without a mutant: its name, its time, and what the switches have noted."""
         survey = []
         for name, test in self.tests.items():
-            began, self.switches.reached = time.monotonic(), set()
+            began = time.monotonic()
+            passed = self.switches.passed = set()
+            contradicted = self.switches.contradicted = set()
             if test():
-                survey.append((name, time.monotonic() - began, self.switches.reached))
+                survey.append((name, time.monotonic() - began, passed, contradicted))
         return survey
 
     def _catcher(self, number: int, tests: list[tuple[str, float]]) -> str:

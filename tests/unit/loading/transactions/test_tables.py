@@ -11,6 +11,7 @@ from crdtcache.loading.transactions import tables
 from crdtcache.loading.transactions.tables import DeclaredTable, DeclaredTables, DefaultRun
 from crdtcache.process import request_scope
 from crdtcache.values.registry import is_result
+from crdtcache.values.tag_envelope import tag_versions_in
 from tests.unit.loading.test_fills import elsewhere, request
 from tests.unit.loading.transactions.support import READ, WRITE, begun
 
@@ -244,3 +245,19 @@ def test_the_default_of_a_framework_gets_tags_only_from_a_table(cache, source):
     assert bool(runs[0].tag_versions()) is (source in ("table", "function"))
     table.note_write(None)
     assert ("outer" in cache) is (source in ("other tag", "nothing"))
+
+
+@pytest.mark.parametrize(("value", "inherits"), [("of a table", True), ("of another tag", False), ("elsewhere", False)])
+def test_that_default_inherits_only_from_a_value_of_its_node_that_was_made_from_a_table(cache, value, inherits):
+    other = type(cache)(listen=None)
+    loads = Internals(cache).loads
+    cache.get_or_set("of a table", Table(cache).note_read)
+    cache.set("of another tag", 1, tags=["team"])
+    other.get_or_set("elsewhere", Table(other).note_read)
+    reader = Internals(other if value == "elsewhere" else cache).loads.reader
+    tag_versions = tag_versions_in(reader.peek_entry(value))
+    run = DefaultRun(
+        loads, "get_or_set", lambda: run.inherit_from(reader, value, tag_versions), [], loads.changes.now(), 0
+    )
+    run.block()
+    assert (run.error, bool(run.learned)) == (None, inherits)
