@@ -51,6 +51,8 @@ def checks(calls, promises):
     for read in answered(calls, "load"):
         yield from reuses(read, calls, promises)
         sources = _sources(read, calls)
+        if any(_cannot_learn_of_a_delete(source, calls, promises) for source in sources):
+            continue
         for change in answered(calls, "change", "clear", key=read.key):
             if _is_confirmed(change, read, sources, promises):
                 yield Check(_CONFIRMED[change.name], read.result[0] >= change.result, (change, read))
@@ -71,6 +73,17 @@ def _is_a_save(call):
 
 def _is_a_fill(call):
     return any(loader.startswith("fill") for loader in call.args[1:2])
+
+
+def _cannot_learn_of_a_delete(source, calls, promises):
+    """Whether a fill without tags has met a newer value in an outage. Only its replica knew of a delete before that.
+
+    Such a fill is stored, because no `set` is dropped without evidence of a removal (docs/guarantees.md).
+    """
+    if not _is_a_fill(source) or source.args[1].endswith("tag") or not promises.in_outage(source):
+        return False
+    loads = answered(calls, "load", key=source.key)
+    return any(source.began < load.result[1] < source.ended for load in loads if load.result != source.result)
 
 
 def _is_confirmed(change, read, sources, promises):
