@@ -98,7 +98,7 @@ def test_it_says_what_it_needs(wheel):
 
 def test_its_description_refers_to_no_file_that_an_index_lacks(wheel):
     description = Parser().parsestr(metadata(wheel)[1]["METADATA"]).get_payload()
-    assert "writes wait for no other region." in description
+    assert "no write waits for another region." in description
     assert 'Node(peers=["localhost"])' in description
     assert not re.findall(r"]\((?!https://).*|<img.*|href=.*", description)
 
