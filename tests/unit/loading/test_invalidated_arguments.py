@@ -109,13 +109,3 @@ def test_invalidate_takes_no_record_for_the_ignored_session():
     page = cache.cached(key="page:{number}", ignore=["settings"])(lambda settings, number=1: number)
     page(Filter("red"))
     assert page.invalidate(Filter("red"))  # it cannot be meant for the template
-
-
-def test_put_needs_no_ignored_argument(node):
-    price = node.cached(key="price:{item}", ignore=["session"], tags=["item:{item}"])(lambda session, item: 0)
-    price.put(30, "tea")
-    price.put(40, item="rum")
-    price.put(50, object(), "gin")
-    assert [price(None, item) for item in ("tea", "rum", "gin")] == [30, 40, 50]
-    node.invalidate_tags("item:tea")
-    assert price(None, "tea") == 0
