@@ -101,7 +101,7 @@ def on_crdtcache(workload: Workload, scale: float, folder: str) -> tuple[float, 
         return len(loaded)
 
     def write(rows):
-        node.set_many({f"row:{row}": ROW for row in rows})
+        select.refresh(rows)
         node.wait_replicated(to="region")
 
     with closing(node):

@@ -21,6 +21,7 @@ from tests.bench.measure import OURS
 from tests.bench.regions import names
 from tests.bench.regions.traffic import Request
 from tests.bench.regions.world import ANY, EU, HERE, World, row_of
+from tests.bench.warming import warm
 
 TIMEOUT_S = 60
 _SESSION = {"user": 42, "language": "en", "csrf": "x" * 32, "cart": [1, 2, 3]}
@@ -118,7 +119,7 @@ class Invalidating(Site):
         self.node.close()
 
     def fill(self, rows: list[int], users: range) -> None:
-        self.node.set_many({f"row:{row}": row_of(row) for row in rows}, ttl="1h")
+        warm(self.node, {f"row:{row}": row_of(row) for row in rows}, "1h")
         for user in users:
             self.sessions.set(str(user), _SESSION, tags=[f"session:{user}"])
         assert self.node.wait_replicated(to="all", timeout=TIMEOUT_S)

@@ -26,6 +26,7 @@ from tests.bench.service.catalog import (
     render,
     to_store,
 )
+from tests.bench.warming import warm
 
 middleware = ["django.contrib.sessions.middleware.SessionMiddleware"]
 if REDIS_URL:
@@ -97,7 +98,8 @@ def fill(_request):
 
 
 def store(request):
-    (cache.node if request.GET["way"] == "cached" else cache).set_many(to_store(request.GET), TTL_S)
+    store_rows = partial(warm, cache.node) if request.GET["way"] == "cached" else cache.set_many
+    store_rows(to_store(request.GET), TTL_S)
     return HttpResponse()
 
 

@@ -26,6 +26,7 @@ from tests.bench.service.catalog import (
     render,
     to_store,
 )
+from tests.bench.warming import warm
 
 
 class OnNode:
@@ -53,7 +54,7 @@ class OnNode:
         }
 
     async def store(self, rows):
-        self.node.set_many(rows, ttl=TTL_S)
+        warm(self.node, rows, TTL_S)
 
     async def invalidate(self, product):
         self.row.invalidate(product)
