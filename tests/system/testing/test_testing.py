@@ -13,7 +13,7 @@ import trio
 from crdtcache import Node, WouldBlock
 from crdtcache.admin import node_conditions
 from crdtcache.node import assembly_of
-from crdtcache.testing import FakeClock, LocalCluster
+from crdtcache.testing import FakeClock, LocalCluster, proxy
 from tests.waiting import eventually
 
 both_loops = pytest.mark.parametrize("run", [trio.run, lambda main: asyncio.run(main())], ids=["trio", "asyncio"])
@@ -245,17 +245,19 @@ def test_the_fixtures_of_pytest(tmp_path):
 
 
 @pytest.mark.long
-def test_the_dials_into_a_cut_leave_a_larger_cluster_time_for_its_work():
+def test_the_dials_into_a_cut_leave_a_larger_cluster_time_for_its_work(monkeypatch):
+    dials, named_in = [], proxy.named_in
+    monkeypatch.setattr(proxy, "named_in", lambda *arguments: dials.append(1) or named_in(*arguments))
     with LocalCluster(6, regions=["eu", "us"]) as cluster:
-        counts, diallers = cluster._relay.counts, 2 * 3 * 3
+        diallers = 2 * 3 * 3
         cluster.cut("eu", "us")
         time.sleep(2)  # the first dials follow each other quickly; a slow machine may still owe some of them
-        began, before = time.monotonic(), counts["refused"]
+        began, before = time.monotonic(), len(dials)
         for node in cluster:
             node.incr("hits")
             assert node.wait_replicated(to="region", timeout=30)
         time.sleep(2)
-        assert counts["refused"] - before <= diallers * (2 * (time.monotonic() - began) + 2)
+        assert len(dials) - before <= diallers * (2 * (time.monotonic() - began) + 2)
         cluster.heal()
         assert cluster.converged(30)
         assert [node["hits"] for node in cluster] == [6] * 6
