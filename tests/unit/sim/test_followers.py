@@ -4,14 +4,14 @@ import pytest
 
 from sim.bugs import BUGS, planted
 from sim.checks import followers
-from sim.checks.ending import Converges, NothingLost
-from sim.checks.safety import Stamps
+from sim.checks.ending import NothingLost
+from sim.checks.safety import Covered, Stamps
 from sim.engine.runs import run
 from sim.scenarios import find
 
 FOUND_BY = {
     "pending-writes-are-not-merged": followers.EqualCopies,
-    "relayed-writes-are-not-logged": Converges,
+    "relayed-writes-are-not-logged": Covered,
     "tombstones-wait-for-members-only": NothingLost,
     "late-values-are-stored": followers.NeverLate,
     "all-values-count-as-late": followers.NeverLate,
