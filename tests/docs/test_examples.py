@@ -18,7 +18,7 @@ from crdtcache.contrib._shared import first_use
 from sim.__main__ import main
 from sim.__main__ import parser as commandline
 from sim.engine.faults import KINDS, SHAPES
-from tests.extras import without_warnings
+from tests.extras import needed, without_warnings
 from tests.pages import PAGES, TOP, examples, needs_a_host, section
 from tests.ports import free_port
 
@@ -90,6 +90,7 @@ with Session.begin() as session:
 
 
 def test_the_example_of_the_readme_runs_as_a_script_without_peers(tmp_path):
+    needed("sqlalchemy")
     [example] = examples("README.md")
     (tmp_path / "shop.py").write_text(SHOP_OF_THE_README)
     variables = {name: text for name, text in os.environ.items() if not name.startswith("CRDTCACHE_")}
