@@ -33,6 +33,12 @@ class Table(DeclaredTable):
         return self.prefix
 
 
+@pytest.fixture(autouse=True)
+def _without_cached_pages(monkeypatch):
+    """Another test of this process may have declared one."""
+    monkeypatch.setattr(request_scope.RequestScope, "notes_results", False)
+
+
 def declared(*each):
     declarations = DeclaredTables()
     declarations.declare([*each])
