@@ -12,6 +12,7 @@ from crdtcache.core.replica import Replica
 from crdtcache.testing.engine.timeline import MS
 from sim.checks.base import Check, Watched
 from sim.checks.followers import FollowerCheck
+from sim.checks.structure import check_replica
 from sim.engine.adapter import SimNode
 from sim.engine.followers.process import Process
 
@@ -139,7 +140,7 @@ class Level(FollowerCheck):
     def _count(self, node: SimNode, replica: Replica) -> dict[str, int]:
         """The sizes of the containers on one host. Those with a limit of their own are checked, and left out."""
         assert self.crowd is not None
-        replica.check()
+        check_replica(replica)
         tuning, origins = self.world.tuning, {*replica.map.context.frontier, *replica.members.known}
         if len(origins) > tuning.origins * 17 // 16:
             raise self.fail(f"knows {len(origins)} processes", node=node.index)

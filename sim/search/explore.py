@@ -12,7 +12,7 @@ In each state, for each replica:
 
     I3       no value is visible that a delete had seen, if the replica has accounted for that delete
     I4, I6   a value that is accounted for is held, unless a later write, delete or clear has replaced it
-             `Replica.check`: store, log, context and digest agree with each other
+             `check_replica`: store, log, context and digest agree with each other
 
 In each state without frames in flight, all survivors are connected and their clocks advance: they must agree (I1).
 

@@ -23,6 +23,7 @@ from crdtcache.core.wire.messages import (
     Want,
 )
 from crdtcache.tuning import LARGEST_FRAME, Tuning
+from sim.checks.structure import check_replica
 from sim.engine.manual import WALL_MS, World
 
 C = 0xC0FFEE
@@ -193,7 +194,7 @@ def test_a_log_that_is_too_old_for_an_unknown_origin_is_no_reason_to_fail() -> N
     world.inject("b", "a", TooOld(1, 1))
     world.run(1_000)
     assert broken(world) == []
-    world["a"].check()
+    check_replica(world["a"])
 
 
 def test_frontiers_of_invented_origins_are_kept_up_to_a_bound_and_writes_of_new_ones_still_arrive() -> None:
@@ -212,4 +213,4 @@ def test_frontiers_of_invented_origins_are_kept_up_to_a_bound_and_writes_of_new_
     world.put("c", "new", 1)
     world.run(300)
     assert world.get("a", "new") == 1
-    world["a"].check()
+    check_replica(world["a"])

@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 from crdtcache.core.events import LinkBroken
 from crdtcache.core.wire.frames import encode, frame
 from crdtcache.core.wire.messages import ContextMessage, MemberRecord
+from sim.checks.structure import check_replica
 from sim.engine.manual import FAST, MS, World
 from tests import strategies as draw
 
@@ -79,7 +80,7 @@ def test_honest_members_go_on_whatever_another_member_says(steps: list[tuple[str
     world = siege.world
     for step in steps:
         siege.take(step)
-        world["a"].check()
+        check_replica(world["a"])
     world.cut_off("b")
     del world.nodes["b"]
     world.run(AHEAD_MS)

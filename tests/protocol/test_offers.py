@@ -7,6 +7,7 @@ from crdtcache.core.entry import DEAD, GHOST, LIVE, STATE, VALUE, Entry, dead_en
 from crdtcache.core.map.lwwmap import LWWMap, MergeResult
 from crdtcache.core.wire.messages import Offer
 from crdtcache.tuning import Tuning
+from sim.checks.structure import check_map
 from sim.engine.manual import WALL_MS, World
 
 OWN, A, B = 0x0FF0, 0xA1B2C3D4E5F60718, 0xB1B2C3D4E5F60718
@@ -44,7 +45,7 @@ def test_o1_the_version_that_is_stored_is_merged_in_state_expiry_and_value() -> 
     assert stored.table.entries["k"][STATE] == DEAD
     assert offer(stored, first) is MergeResult.MERGED
     assert stored.table.entries["k"][STATE] == DEAD
-    stored.check()
+    check_map(stored)
 
 
 def test_o1_a_removed_version_that_is_learned_later_is_covered() -> None:
@@ -66,7 +67,7 @@ def test_o2_a_smaller_version_than_the_one_stored_is_ignored_and_covered() -> No
     assert offer(stored, live(1)) is MergeResult.BEATEN
     assert stored.table.entries["k"][VALUE] == "new"
     assert stored.context.covers(AT + 1, A)
-    stored.check()
+    check_map(stored)
 
 
 def test_o2_a_delete_that_is_beaten_covers_what_it_removed_too() -> None:
@@ -113,7 +114,7 @@ def test_o3_a_node_that_receives_gone_forgets_exactly_that_version() -> None:
     assert offer(stored, live(5)) is MergeResult.GONE
     offer(stored, dead_entry(AT + 7, A))
     assert not stored.gone("k", (AT + 7, A), NOW)  # a dead one is nothing to forget
-    stored.check()
+    check_map(stored)
 
 
 def test_o3_gone_is_answered_with_what_is_stored_for_the_key() -> None:
@@ -141,7 +142,7 @@ def test_o4_anything_else_is_stored() -> None:
         stored = a_map()
         assert offer(stored, entry) is MergeResult.TAKEN
         assert stored.table.entries["k"] == entry
-        stored.check()
+        check_map(stored)
 
 
 def test_o4_a_dead_one_that_is_covered_is_stored_only_where_a_smaller_version_is_stored() -> None:
@@ -153,7 +154,7 @@ def test_o4_a_dead_one_that_is_covered_is_stored_only_where_a_smaller_version_is
     offer(stored, live(1, B))
     assert offer(stored, dead_entry(AT + 5, A)) is MergeResult.TAKEN
     assert stored.table.entries["k"][STATE] == DEAD
-    stored.check()
+    check_map(stored)
 
 
 def test_o4_a_live_one_whose_expiry_has_passed_by_all_clocks_is_stored_dead() -> None:
@@ -162,7 +163,7 @@ def test_o4_a_live_one_whose_expiry_has_passed_by_all_clocks_is_stored_dead() ->
         assert offer(stored, live(1, expires_at=WALL_MS), cutoff_ms=slowest) is MergeResult.TAKEN
         assert stored.table.entries["k"][STATE] == state
         assert stored.visible("k", NOW) is None
-        stored.check()
+        check_map(stored)
 
 
 # ---- O5: afterwards -------------------------------------------------------------------------------------------------
@@ -217,7 +218,7 @@ def test_o5_no_entry_is_forgotten_without_room_for_the_dots_that_it_needs() -> N
     assert stored.table.entries[last][STATE] == DEAD
     assert stored.offer(last, live(last + 1), NOW, None) is MergeResult.MERGED
     assert stored.table.entries[last][STATE] == DEAD
-    stored.check()
+    check_map(stored)
 
 
 def test_o5_an_offer_behind_a_gap_that_would_need_a_dot_beyond_the_cap_is_not_applied() -> None:
@@ -229,7 +230,7 @@ def test_o5_an_offer_behind_a_gap_that_would_need_a_dot_beyond_the_cap_is_not_ap
     assert stored.table.entries["k"] == live(1)
     assert offer(stored, live(0), capped=True) is MergeResult.FULL  # beaten, and to be covered as well
     assert offer(stored, live(5, B)) is MergeResult.TAKEN
-    stored.check()
+    check_map(stored)
 
 
 # ---- the guard, and the clock ---------------------------------------------------------------------------------------

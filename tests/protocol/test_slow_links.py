@@ -13,6 +13,7 @@ from crdtcache.testing.engine import network
 from crdtcache.testing.engine.timeline import MS, Rank
 from sim.checks.base import Check
 from sim.checks.slow_links import SLOW_LINKS
+from sim.checks.structure import check_replica
 from sim.engine.machines import Machine
 from sim.engine.plan import Plan
 from sim.engine.runs import run
@@ -192,7 +193,7 @@ def test_a_hot_value_arrives_on_every_node(size, mbit, monkeypatch):
     for index in (1, 3):
         seen = [int(change.entry[VALUE]) for change in ocean.changes[index] if change.kind == "set"]
         assert seen == sorted(set(seen))
-        ocean[index].check()
+        check_replica(ocean[index])
 
 
 def test_a_value_that_is_deleted_while_it_crosses_is_never_visible():
@@ -395,7 +396,7 @@ def test_a_backlog_beyond_any_log_is_delivered_by_repairs():
     ocean.burst(0, 350, 3_000)
     assert ocean[0].map.log.count <= 4 * 50
     ocean.until(ocean.has(350, 1, 3), 15_000)
-    ocean[0].check()
+    check_replica(ocean[0])
 
 
 def test_values_that_wait_at_a_gateway_block_no_others():

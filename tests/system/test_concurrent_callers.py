@@ -15,6 +15,7 @@ import pytest
 import trio
 
 from crdtcache import MISSING, Node
+from sim.checks.structure import check_replica
 from tests.waiting import LIMIT_S
 
 SECONDS = 30.0 if os.environ.get("FULL_SIZES", "") not in ("", "0") else 3.0
@@ -151,7 +152,7 @@ def put_to_work(node, peer, told):
             time.sleep(0.2)
         time.sleep(0.2)  # nobody listens: a `set` takes its shortest way
         with node._assembly.state.lock:
-            node._assembly.roles.replica.check()
+            check_replica(node._assembly.roles.replica)
     assert failures == []
     return works
 
@@ -197,7 +198,7 @@ def test_every_key_ends_as_its_greatest_version_and_every_byte_is_accounted_for(
                     assert found == value
                     seen += 1
             with where._assembly.state.lock:
-                where._assembly.roles.replica.check()  # sums against entries, among much else
+                check_replica(where._assembly.roles.replica)  # sums against entries, among much else
         assert seen > 100
         assert reported >= EVENTS
         assert [record for record in caplog.records if record.levelname in ("ERROR", "CRITICAL")] == []

@@ -192,12 +192,3 @@ class Context:
     def dot_count(self) -> int:
         """The number of all dots. It is at most the cap times the origins that have a gap."""
         return sum(map(len, self._dots.values()))
-
-    def check(self, own: int) -> None:
-        """Raise AssertionError unless each dot is beyond its frontier, and each `last` is within."""
-        for origin, dots in self._dots.items():
-            assert dots, f"empty dots of {origin:016x}"
-            assert min(dots) > self.frontier.get(origin, 0), f"a dot of {origin:016x} within its frontier"
-            assert origin != own, "an own write beyond the own frontier"
-        for origin, last in self.last.items():
-            assert last <= self.frontier[origin], f"last of {origin:016x} beyond its frontier"

@@ -256,14 +256,3 @@ class Log:
             if count:
                 column.drop(count)
                 self.count -= count
-
-    def check(self) -> None:
-        """Raise AssertionError unless stamps ascend above the floor, and the count is right."""
-        assert self.count == sum(len(c.stamps) for c in self._columns.values()) <= self._trim_at
-        for origin, column in self._columns.items():
-            assert len(column.stamps) == len(column.keys)
-            ascending = all(a < b for a, b in zip(column.stamps, column.stamps[1:], strict=False))
-            assert ascending, f"the log of {origin:016x} is out of order"
-            below = bisect_right(column.stamps, column.floor)
-            assert not below or 16 * below <= len(column.stamps), "records below the floor"
-            assert {*column.bases, *column.sinces} <= {*column.stamps}, "notes of records that are gone"

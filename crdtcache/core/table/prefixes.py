@@ -98,10 +98,3 @@ class Prefixes:
                 (level.add if new else level.discard)(bucket, key)
                 grown += _KEY_BYTES if new else -_KEY_BYTES
         self._budget.reserve(grown)
-
-    def check(self) -> None:
-        """Raise AssertionError unless each level has exactly the keys that belong into it."""
-        for depth, level in self.levels.items() if not self.waiting else ():
-            due = {key: _bucket_of(self._text_of(key), depth) for key in self._entries}
-            indexed = {key: bucket for bucket, keys in level.items() for key in keys}
-            assert indexed == {key: bucket for key, bucket in due.items() if bucket is not None}, "index of names"

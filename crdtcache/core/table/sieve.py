@@ -138,8 +138,3 @@ class Sieve(Lru):
         """Restart the eviction scan at the oldest key, after it has reached the newest one."""
         self._passed.update(self._ahead)
         self._ahead, self._passed = self._passed, OrderedDict()
-
-    def check(self) -> None:
-        """Raise AssertionError unless each visible key is in one group, and in the queue that eviction scans."""
-        super().check()
-        assert {*self.young, *self.old} == {*self._ahead, *self._passed}, "keys that the hand does not reach"

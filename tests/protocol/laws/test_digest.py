@@ -8,6 +8,7 @@ from hypothesis import strategies as st
 
 from crdtcache.core.entry import DEAD, STATE, Entry, Key, live_entry
 from crdtcache.core.table.merkle_digest import BUCKET_SHIFT, GROUP_BITS, GROUPS, LEAF, MASK, ROOT, Digest, is_node
+from sim.checks.structure import check_digest
 from tests import strategies as draw
 
 few_keys = st.one_of(st.sampled_from(["a", b"a", ("a",), 1, "1", b"\xffa", "ÿa"]), draw.keys)
@@ -41,8 +42,10 @@ class Digested:
                 self.put(*rest)
             elif name == "forget":
                 self.put(*rest, None)
+            elif name == "check":
+                check_digest(self.digest)
             else:
-                getattr(self.digest, name)()
+                self.digest.root()
 
     def visible(self) -> dict[Key, tuple[int, ...]]:
         return {key: entry[:5] for key, entry in self.entries.items() if entry[STATE] != DEAD}
@@ -53,7 +56,7 @@ def test_the_tree_is_the_one_that_is_made_anew_and_lists_every_key(actions: list
     digested = Digested(seed)
     digested.play(actions)
     digest = digested.digest
-    digest.check()
+    check_digest(digest)
     listed = [key for group in range(1 << GROUP_BITS) for key in digest.keys_of_group(group)]
     assert sorted(map(repr, listed)) == sorted(map(repr, digested.entries))
     assert sum(digest.node(16 + i)[1] for i in range(16)) == len(digested.entries)
@@ -159,9 +162,9 @@ def test_forgotten_keys_leave_their_lists() -> None:
     for number in range(12_000):
         key = rng.randrange(8_000)
         digested.put(key, None if number % 3 == 0 else live_entry(number + 1, 7, 0, None))
-    digested.digest.check()
+    check_digest(digested.digest)
     for key in list(digested.entries):
         digested.put(key, None)
-    digested.digest.check()
+    check_digest(digested.digest)
     assert digested.digest.root() == 0
     assert sum(len(listed or ()) for listed in digested.digest._groups) <= 8 << GROUP_BITS

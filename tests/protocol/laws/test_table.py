@@ -16,6 +16,7 @@ from crdtcache.core.table.expiry_wheel import Wheel
 from crdtcache.core.table.lru import InOrder
 from crdtcache.core.table.python_table import POLICIES, PythonTable
 from crdtcache.core.table.table import NewTable, Table
+from sim.checks.structure import check_table
 from sim.engine.manual import World
 from tests import strategies as draw
 from tests.tables import on_both_tables
@@ -54,7 +55,7 @@ def test_what_is_evicted_was_used_before_all_that_the_young_generation_holds(
             assert gone not in recent
             assert table.visible(gone) is None
         assert table.budget.live <= maxsize
-        table.check()
+        check_table(table)
 
 
 def test_a_lookup_in_the_middle_of_an_eviction_does_no_harm(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -144,7 +145,7 @@ def test_max_bytes_counts_keys_values_and_index(pairs: list[tuple[object, object
     for key, value in pairs:
         world.put("a", key, value)  # type: ignore[arg-type]
         table = world["a"].table
-        table.check()
+        check_table(table)
         assert table.budget.bytes <= most or table.budget.live == 0
         assert table.budget.bytes >= len(table.entries) * INDEX_BYTES
 
@@ -179,7 +180,7 @@ def test_a_lookup_finds_the_entry_until_it_is_hidden_or_forgotten(new_table: New
     table.replace(1, None, table.entries[1])
     table.replace(77, None, None)
     assert table.visible(1) is None
-    table.check()
+    check_table(table)
 
 
 @given(st.lists(st.tuples(st.integers(0, 5), st.integers(-1_000, 200_000), st.integers(0, 70_000)), max_size=40))
@@ -228,5 +229,5 @@ def test_a_rebuild_counts_only_the_bytes_of_the_entries(new_table: NewTable, pol
             evict(table)
     table.budget.reserve(1_000)
     table.rebuild(lambda _key, _entry: True)
-    table.check()
+    check_table(table)
     assert table.budget.bytes == 20 * (table.budget.index_bytes + 32) + 5 * weight("v") + 15 * weight(None)

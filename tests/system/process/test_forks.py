@@ -11,6 +11,7 @@ import textwrap
 import pytest
 
 from crdtcache.node import Node
+from tests.pages import TOP
 
 pytestmark = pytest.mark.skipif(not hasattr(os, "fork"), reason="no fork here")
 
@@ -58,8 +59,9 @@ PRELUDE = """
         return pid
 
     def check(node):
+        from sim.checks.structure import check_replica
         with node._assembly.state.lock:
-            node._assembly.roles.replica.check()
+            check_replica(node._assembly.roles.replica)
 
     def joined(pid):
         return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
@@ -71,7 +73,8 @@ PRELUDE = """
 
 def run(script: str, *, limit_s: float = 180) -> list[dict]:
     code = textwrap.dedent(PRELUDE) + textwrap.dedent(script)
-    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=limit_s, check=False)
+    command = [sys.executable, "-c", code]
+    done = subprocess.run(command, cwd=TOP, capture_output=True, text=True, timeout=limit_s, check=False)
     assert done.returncode == 0, done.stderr
     assert "Traceback" not in done.stderr, done.stderr
     return [json.loads(line) for line in done.stdout.splitlines()]

@@ -8,11 +8,13 @@ import time
 import pytest
 
 from crdtcache import Node
+from tests.pages import TOP
 from tests.unit.values.test_interrupted import Limit
 
 SCRIPT = """
     import gc, sys, threading
     from crdtcache import Node
+    from sim.checks.structure import check_replica
 
     class Session:
         'Garbage in a circle, which only the cyclic collector finds, and that tells the cache when it goes.'
@@ -53,7 +55,7 @@ SCRIPT = """
     assert Session.inside > {rounds} / 50, (Session.inside, Session.gone)
     assert not node._assembly.state.postponed
     with node._assembly.state.lock:
-        node._assembly.roles.replica.check()
+        check_replica(node._assembly.roles.replica)
     assert node["last"] == [2]
     print("done")
 """
@@ -74,7 +76,9 @@ CALLS = {
 @pytest.mark.slow
 def test_a_finalizer_may_call_the_cache(calls, running):
     code = textwrap.dedent(SCRIPT).format(calls=CALLS[calls], running=running, rounds=1_500)
-    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=60, check=False)
+    done = subprocess.run(
+        [sys.executable, "-c", code], cwd=TOP, capture_output=True, text=True, timeout=60, check=False
+    )
     # A running node logs a clear, if it lives long enough to notice that.
     errors = [line for line in done.stderr.splitlines() if "the whole cache was cleared" not in line]
     assert (done.stdout.strip(), errors) == ("done", [])

@@ -19,6 +19,7 @@ from crdtcache.context_variables import assigned
 from crdtcache.contrib._shared.first_use import FirstUse
 from crdtcache.contrib.lock import Lock
 from crdtcache.loading.runs import running
+from sim.checks.structure import check_table
 from tests.waiting import LIMIT_S, eventually
 
 pytestmark = pytest.mark.slow
@@ -190,7 +191,7 @@ def test_a_full_cache_keeps_its_used_values(policy, maxsize):
     for at in places_of(job, 40):
         strike(job, at)
         with node._state.lock:
-            node._state.table.check()
+            check_table(node._state.table)
     node.set_many({f"new:{number}": 1 for number in range(maxsize // 3)})
     assert all(map(node.get, sessions))
 

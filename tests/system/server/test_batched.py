@@ -2,6 +2,7 @@
 
 from crdtcache.core.entry import LIVE
 from crdtcache.testing import LocalCluster
+from sim.checks.structure import check_replica
 from tests.system.server.support import Peer, door, hear, port_of
 from tests.waiting import eventually
 
@@ -12,7 +13,7 @@ def mset(client, values):
 
 def check(cache):
     with cache._assembly.state.lock:
-        cache._assembly.roles.replica.check()
+        check_replica(cache._assembly.roles.replica)
 
 
 def test_mset_replaces_entries_of_every_kind():

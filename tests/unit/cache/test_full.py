@@ -5,6 +5,7 @@ import sys
 import pytest
 
 from crdtcache import Node
+from sim.checks.structure import check_replica
 
 
 def conditions(cache):
@@ -94,7 +95,7 @@ def test_a_call_about_a_few_keys_does_not_look_at_the_others(call):
     assert lines < 5_000
     assert len(tenant) == {"clear": 0, "popitem": 2}.get(call, 3)
     assert double.cache_info().currsize == (0 if call == "cache_clear" else 2)
-    cache._assembly.roles.replica.check()
+    check_replica(cache._assembly.roles.replica)
 
 
 @pytest.mark.replica_only("in a follower, each item takes an election")

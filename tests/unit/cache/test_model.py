@@ -9,6 +9,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 
 from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.node import Node
+from sim.checks.structure import check_replica
 from tests.backends import checked
 from tests.node_clock import FakeClock
 
@@ -146,7 +147,7 @@ class AgainstModel(RuleBasedStateMachine):
         assert len(self.reported) == self.expired
 
     def teardown(self):
-        self.node._assembly.roles.replica.check()
+        check_replica(self.node._assembly.roles.replica)
 
 
 TestAgainstModel = AgainstModel.TestCase

@@ -12,6 +12,7 @@ from crdtcache.core.map.internal_keys import text_of
 from crdtcache.core.table import new_table
 from crdtcache.core.table.merkle_digest import GROUPS, LEAF, ROOT
 from crdtcache.core.table.python_table import PythonTable
+from sim.checks.structure import check_table
 
 START_MS = 1_700_000_000_000
 MOST = 2**64 - 1
@@ -217,7 +218,7 @@ class TablePair:
             for leaf in leaves:
                 self.same(lambda table, leaf=leaf: list(table.digest.keys_below(leaf >> 4)))
             self.same(lambda table: (table.digest.keys_from(0, 5), table.digest.keys_from(9, 2**40)))
-        self.same(lambda table: table.check())
+        self.same(check_table)
 
 
 # Each step, with its weight in seeded runs.

@@ -15,6 +15,7 @@ from crdtcache.core.wire.fields import FrameError, Limits
 from crdtcache.core.wire.frames import decode, encode, frame
 from crdtcache.core.wire.messages import Delta, ItemColumns, Offer
 from crdtcache.tuning import Tuning
+from sim.checks.structure import check_table
 from tests.tables import needs_native, same_size
 from tests.unit.native.table_pair import ODD_KEYS, START_MS
 
@@ -74,4 +75,4 @@ def test_both_tables_take_the_same(seed):
                 assert apply(maps[1], message) == apply(maps[0], message)
                 applied += 1
     assert applied > 20
-    maps[1].table.check()
+    check_table(maps[1].table)

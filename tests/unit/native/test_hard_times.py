@@ -16,6 +16,7 @@ import pytest
 from crdtcache.core.entry import GHOST, Packed, live_entry
 from crdtcache.core.table import new_table
 from crdtcache.native import compiled
+from sim.checks.structure import check_table
 from tests.tables import POLICIES_IN_C, needs_native, on_both_tables
 from tests.unit.native.table_pair import START_MS
 
@@ -67,7 +68,7 @@ def test_a_comparison_that_empties_the_table(call, policy):
     table = filled(2_000, policy)
     assert CALLS[call](table, Meddler(1_999, partial(table.rebuild, None))) is None
     assert not table.entries
-    table.check()
+    check_table(table)
 
 
 def test_a_comparison_that_moves_the_record_that_it_is_about_to_find():
@@ -79,7 +80,7 @@ def test_a_comparison_that_moves_the_record_that_it_is_about_to_find():
             table.replace(key, None, ENTRY)
 
     assert table.promote(Meddler(1_999, forget_the_others)) == TOUCHED
-    table.check()
+    check_table(table)
 
 
 @pytest.mark.parametrize("call", CALLS)
@@ -124,7 +125,7 @@ def test_what_cannot_be_stored_is_refused_and_changes_nothing(key, entry):
         with pytest.raises((TypeError, OverflowError, UnicodeEncodeError)):
             store()
     assert dict(table.entries) == {0: ENTRY}
-    table.check()
+    check_table(table)
 
 
 def test_wrong_arguments_raise_and_never_crash():
@@ -140,7 +141,7 @@ def test_wrong_arguments_raise_and_never_crash():
                     with contextlib.suppress(TypeError, ValueError, LookupError, OverflowError, RuntimeError):
                         method(*rng.choices(junk, k=rng.randrange(5)))
     for table in tables[:2]:
-        table.check()
+        check_table(table)
 
 
 def test_the_collector_visits_no_stored_value_and_no_entry():
@@ -163,7 +164,7 @@ def test_many_young_values_become_old_without_being_moved_one_by_one():
     table.rest()
     assert sum(map(sys.getrefcount, keys)) - before <= 3
     assert list(table.old) == list(snapshot) == keys
-    table.check()
+    check_table(table)
 
 
 def test_a_snapshot_outlives_its_table():
@@ -184,7 +185,7 @@ def test_ctrl_c_at_any_moment_leaves_the_table_whole():
                 signal.setitimer(signal.ITIMER_VIRTUAL, 0.001)
                 while True:
                     table.replace(rng.randrange(200), rng.choice([ENTRY, TOUCHED, GHOSTLY, None]), None)
-            table.check()
+            check_table(table)
     finally:
         signal.setitimer(signal.ITIMER_VIRTUAL, 0)
         signal.signal(signal.SIGVTALRM, former)

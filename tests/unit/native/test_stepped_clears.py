@@ -8,6 +8,7 @@ from crdtcache import Node
 from crdtcache.core.entry import GHOST, live_entry
 from crdtcache.core.table import new_table
 from crdtcache.node import assembly_of
+from sim.checks.structure import check_table
 from sim.engine.manual import World
 from tests.tables import POLICIES_IN_C, needs_native
 
@@ -41,7 +42,7 @@ def test_the_steps_return_each_cleared_key_while_records_move(policy):
         returned.update(table.scan_step())
     assert returned == cleared
     assert table.budget.live == len(others) + 1
-    table.check()
+    check_table(table)
 
 
 def test_former_values_and_the_scans_beyond_the_limit_are_hidden_at_once():

@@ -14,6 +14,7 @@ from crdtcache.network.connecting import admission, async_lookup, tcp_sockets
 from crdtcache.network.framing import joined
 from crdtcache.network.security.hello import pack
 from crdtcache.tuning import Tuning
+from sim.checks.structure import check_replica
 from tests.memory_network import Network
 from tests.system.network.support import QUICK, Party, drained, node_of, raw, running
 from tests.waiting import aeventually
@@ -380,7 +381,7 @@ async def test_garbage_instead_of_a_handshake_closes_that_link_and_nothing_else(
             await stream.aclose()
             first.set("x", 1)
             await aeventually(lambda: second.get("x") == 1)
-            first.replica.check()
+            check_replica(first.replica)
 
 
 @pytest.mark.parametrize(
@@ -407,7 +408,7 @@ async def test_garbage_after_a_good_handshake_closes_that_link_and_nothing_else(
             await aeventually(lambda: first.links() == 1)
             first.set("x", 1)
             await aeventually(lambda: second.get("x") == 1)
-            first.replica.check()
+            check_replica(first.replica)
 
 
 async def test_garbage_in_the_same_packet_as_the_handshake_closes_the_link(in_memory):

@@ -15,6 +15,7 @@ from crdtcache.core.table import new_table
 from crdtcache.core.table.python_table import PythonTable
 from crdtcache.storage.value_log.log import ValueLog
 from crdtcache.storage.value_log.reader_thread import DiskValues
+from sim.checks.structure import check_replica
 
 START_MS = 1_800_000_000_000
 VALUES = ["x" * 100, "ä" * 30, bytes(70), Packed(b"\x01\x90"), "12", 7, None, bytes(600)]
@@ -56,7 +57,7 @@ def act(replica, rng, now):
 
 
 def state_of(replica):
-    replica.check()
+    check_replica(replica)
     table, journal = replica.table, replica.map.journal
     counts = journal.replaced, journal.evicted, journal.evicted_sessions, journal.shed, table.budget.bytes
     return dict(table.entries), table.recent(), table.digest.root(), dict(journal.unsaved), counts

@@ -8,6 +8,7 @@ from uuid import UUID
 import pytest
 
 from crdtcache import KeyTypeError, Node
+from sim.checks.structure import check_replica
 
 
 class Colour(StrEnum):
@@ -25,7 +26,7 @@ def test_a_lookalike_finds_what_is_in_the_old_generation_and_leaves_it_there() -
     for i in range(2_000, 4_000):
         node[i] = "w"
     assert node.digest()
-    node._assembly.roles.replica.check()
+    check_replica(node._assembly.roles.replica)
 
 
 @pytest.mark.parametrize("change", [Node.pop, Node.evict, Node.delete, Node.touch], ids=lambda act: act.__name__)

@@ -7,6 +7,7 @@ import pytest
 from crdtcache.core.entry import DEAD, GHOST, STATE, VALUE, Entry, Key
 from crdtcache.core.map.checkpoint import Accounted
 from crdtcache.core.replica import Replica
+from sim.checks.structure import check_map
 from sim.engine.manual import FAST, World
 
 
@@ -260,7 +261,7 @@ def test_entries_of_a_disk_are_stored_as_if_a_peer_had_offered_them():
     for key, entry in disk.entries.items():
         two.map.offer(key, entry, world.reading("two"), None)
     for replica in (one, two):
-        replica.map.check()
+        check_map(replica.map)
     assert one.table.entries == two.table.entries
     assert one.report.digest() == two.report.digest() == world["a"].report.digest()
     assert sorted(map(repr, one.table.keys())) == sorted(map(repr, two.table.keys()))

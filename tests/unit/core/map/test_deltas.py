@@ -7,6 +7,7 @@ from crdtcache.core.map.lwwmap import LWWMap
 from crdtcache.core.wire.frames import Limits, decode
 from crdtcache.core.wire.messages import Delta, Item, Pull
 from crdtcache.tuning import Tuning
+from sim.checks.structure import check_map
 from sim.engine.manual import FAST, MS, WALL_MS, World
 from tests.protocol.test_large_values import LARGE, linked
 
@@ -112,7 +113,7 @@ def test_the_dot_cap_binds_what_lies_behind_a_gap_and_not_what_a_contiguous_delt
         assert applied.contiguous is (lo == 0)
         assert applied.whole is (lo == 0)
         assert sum(entry[1] == A for entry in stored.table.entries.values()) == verdicts
-        stored.check()
+        check_map(stored)
 
 
 def test_nothing_is_missing_where_the_delta_only_reaches_further_than_the_own_clock_allows() -> None:

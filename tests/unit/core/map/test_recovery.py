@@ -12,6 +12,7 @@ from crdtcache.core.clock import Reading
 from crdtcache.core.entry import DEAD, STATE, VALUE, dead_entry
 from crdtcache.core.map.exception_recovery import recover
 from crdtcache.core.replica import Replica
+from sim.checks.structure import check_replica
 from sim.engine.manual import World
 from tests.protocol.test_large_values import linked
 
@@ -98,7 +99,7 @@ def test_wherever_a_change_is_ended_the_map_is_whole_again_and_goes_on(name: str
         if not interrupted(lambda r=replica, at=now: ACTS[name](r, at), line):  # type: ignore[misc]
             break
         line += 1
-        replica.check()
+        check_replica(replica)
         entries = replica.table.entries
         assert all(entries[key] == entry for key, entry in {**replica.table.old, **replica.table.young}.items())
         own = replica.map.log.after(7, 0)
@@ -107,7 +108,7 @@ def test_wherever_a_change_is_ended_the_map_is_whole_again_and_goes_on(name: str
             replica.operations.put(f"then{i}", i, 0, now)
             replica.operations.put(f"k{i}", "y", 0, now)
         replica.operations.delete("k2", now)
-        replica.check()
+        check_replica(replica)
         dead = {key for key, entry in entries.items() if entry[STATE] == DEAD}
         assert [set(queue) - dead for queue in replica.map.tombstones.queues] == [set()] * 3, (
             "the living are not collected"
@@ -156,9 +157,9 @@ def test_wherever_a_frame_is_ended_the_next_link_brings_the_rest() -> None:
         line += 1
         replica.links.disconnected(1, now)
         other.links.disconnected(1, now)
-        replica.check()
+        check_replica(replica)
         converse(replica, other, 2, now)
-        replica.check()
+        check_replica(replica)
         assert replica.report.has_seen(other.operations.written)
     assert line > 50
 
@@ -168,7 +169,7 @@ def test_a_counter_that_began_after_a_number_had_expired_is_still_there() -> Non
     later = Reading(now.wall_ms + 90_000, now.mono_ns + 90_000_000_000)  # "ends" has expired
     assert replica.operations.add("ends", 5, 0, later) == 5
     assert interrupted(lambda: replica.operations.put("k1", "new", 0, later), 5)
-    replica.check()
+    check_replica(replica)
     entry = replica.operations.entry("ends", later)
     assert entry is not None
     assert entry[VALUE] == 5

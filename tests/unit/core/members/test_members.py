@@ -10,6 +10,7 @@ from crdtcache.core.events import Dial, LinkBroken, PeerDown, PeerGone, PeerUp
 from crdtcache.core.members.address_directory import Directory
 from crdtcache.core.members.member_list import Members, MemberState
 from crdtcache.core.wire.messages import MemberRecord, Pull
+from sim.checks.structure import check_replica
 from sim.engine.manual import FAST, HOUR_MS, MS, World
 
 QUICK = replace(FAST, redial_ms=100, redial_patience_ms=2_000, redial_slow_ms=1_000, dial_timeout_ms=50)
@@ -150,7 +151,7 @@ def test_of_two_links_between_two_members_the_smaller_origins_stays() -> None:
             assert list(replica._state.links) == [1]
             broken = [event.link for event in replica.take_events() if isinstance(event, LinkBroken)]
             assert broken == ([2] if first == "great" else [])
-            replica.check()
+            check_replica(replica)
 
 
 def test_a_newer_link_of_the_same_dialler_takes_the_place_of_the_older() -> None:
@@ -161,7 +162,7 @@ def test_a_newer_link_of_the_same_dialler_takes_the_place_of_the_older() -> None
     assert list(world["a"]._state.links) == [2]
     world["a"].links.disconnected(1, world.reading("a"))
     assert world["a"].report.peers()[0].connected
-    world["a"].check()
+    check_replica(world["a"])
 
 
 def test_frames_of_links_that_are_gone_are_ignored() -> None:

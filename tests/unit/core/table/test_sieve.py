@@ -7,6 +7,7 @@ from hypothesis import strategies as st
 from crdtcache import ConfigError, Node
 from crdtcache.core.entry import live_entry
 from crdtcache.core.table.python_table import PythonTable
+from sim.checks.structure import check_replica
 
 
 class Published:
@@ -53,7 +54,7 @@ def test_it_keeps_what_the_published_algorithm_keeps(size: int, steps: list[tupl
             node[key] = key
         model.use(key)
         assert set(node) == set(model.queue)
-    node._assembly.roles.replica.check()
+    check_replica(node._assembly.roles.replica)
 
 
 def test_a_scan_does_not_evict_what_is_used_often() -> None:
@@ -97,7 +98,7 @@ def test_a_key_that_is_written_again_soon_after_its_eviction_outlasts_a_scan(bet
     for key in ("popular", *range(1_000, 1_150)):
         node[key] = 1
     assert ("popular" in node) is kept
-    node._assembly.roles.replica.check()
+    check_replica(node._assembly.roles.replica)
 
 
 def test_another_policy_is_refused() -> None:
