@@ -33,6 +33,10 @@ def without_tenant(text: str) -> str:
     return _TENANT.sub("", text) if MARK in text else text
 
 
+class ExactTags(list[str]):
+    """Tags that a value gets as they are, in any tenant."""
+
+
 class Tenants:
     """Asks `current`, the `tenant=` of a node, whose keys and tags the caller means."""
 
@@ -74,7 +78,7 @@ class Tenants:
 
     def to_give[T: Iterable[str]](self, tags: T) -> T | list[str]:
         """The tags that a value gets if the caller names `tags` for it."""
-        if self.current is None or not tags:
+        if self.current is None or not tags or isinstance(tags, ExactTags):
             return tags
         plain = [key.removeprefix(PREFIX) for key in tag_keys(tags)]
         return list(dict.fromkeys([*plain, *self.to_invalidate(plain)]))

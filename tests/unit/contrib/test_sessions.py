@@ -1,6 +1,7 @@
 """`Sessions` on replicas. Followers and outages are in tests/system/followers/test_sessions.py."""
 
 import asyncio
+from contextvars import ContextVar
 from uuid import UUID
 
 import pytest
@@ -12,6 +13,8 @@ from crdtcache.contrib.sessions import SessionEnded, Sessions
 from crdtcache.loading.loader_api import LoaderApi
 from crdtcache.testing import FakeClock
 from tests.memory import MemoryCluster
+
+TENANT = ContextVar("tenant", default=None)
 
 
 def log_in_by_recipe(node, token, user, *more_tags):
@@ -297,3 +300,74 @@ def test_a_session_that_is_evicted_between_its_read_and_that_of_its_tags_is_read
     monkeypatch.setattr(Internals, "tag_stamps", lambda *call: evictions.pop() if evictions else tag_stamps(*call))
     sessions.save(token, {"theme": "dark"})
     assert sessions.get(token) == {"user": 42, "theme": "dark"}
+
+
+# ---- tenants ------------------------------------------------------------------------------------------------------
+
+
+def inside(tenant, call, *arguments, **options):
+    with TENANT.set(tenant):
+        return call(*arguments, **options)
+
+
+@pytest.mark.parametrize(("own", "other"), [("acme", "zed"), ("acme", None), ("acme", ""), ("acme", "*"), ("", "zed")])
+def test_a_session_is_valid_only_in_the_tenant_where_it_began(own, other):
+    clock = FakeClock()
+    sessions = Sessions(Node(tenant=TENANT.get, clock=clock))
+    token = inside(own, sessions.log_in, 7)
+    for visits in range(10):  # longer than its tags would last by themselves
+        assert inside(other, sessions.get, token) is None
+        with pytest.raises(SessionEnded):
+            inside(other, sessions.save, token, {})
+        inside(own, sessions.save, token, {"visits": visits})
+        clock.tick("29m")
+        assert inside(own, sessions.get, token) == {"user": 7, "visits": visits}
+    inside(other, sessions.log_out, token)
+    assert inside(own, sessions.get, token) is None
+
+
+@pytest.mark.parametrize(("tenant", "left"), [("acme", ["zed"]), ("new", ["acme", "zed"]), (None, [])])
+def test_a_log_out_everywhere_leaves_only_the_sessions_of_other_tenants(tenant, left):
+    clock = FakeClock()
+    sessions = Sessions(Node(tenant=TENANT.get, clock=clock))
+    tokens = {each: inside(each, sessions.log_in, 7, ttl="30d") for each in ("acme", "zed", None)}
+    inside(tenant, sessions.log_out_everywhere, 7)
+    for _ in range(2):  # the second time, the record of the log-out has expired
+        assert [each for each in tokens if inside(each, sessions.get, tokens[each])] == left
+        clock.tick("5d")
+
+
+async def test_the_async_versions_keep_tenants_apart():
+    sessions = Sessions(Node(tenant=TENANT.get))
+    with TENANT.set("acme"):
+        token = await sessions.alog_in(7)
+    with TENANT.set("zed"):
+        assert await sessions.aget(token) is None
+        await sessions.alog_out_everywhere(7)
+    with TENANT.set("acme"):
+        await sessions.asave(token, {"theme": "dark"})
+        assert await sessions.aget(token) == {"user": 7, "theme": "dark"}
+
+
+@pytest.mark.parametrize("by_recipe", [False, True])
+def test_a_session_from_before_tenants_stays_valid_in_all_until_one_logs_its_user_out(tmp_path, by_recipe):
+    with Node(listen=None, control=False, path=tmp_path) as node:
+        token = log_in_by_recipe(node, "k3Vq8", 7) if by_recipe else Sessions(node).log_in(7)
+    with Node(listen=None, control=False, path=tmp_path, tenant=TENANT.get) as node:
+        sessions = Sessions(node)
+        tags = Internals(node).tag_stamps(f"session:{token}")
+        for tenant in ("acme", "zed", None):
+            inside(tenant, sessions.save, token, {})
+            assert inside(tenant, sessions.get, token) == {"user": 7}
+        assert Internals(node).tag_stamps(f"session:{token}") == tags
+        inside("acme", sessions.log_out_everywhere, 7)
+        assert [inside(tenant, sessions.get, token) for tenant in ("acme", "zed", None)] == [None, None, None]
+
+
+def test_a_job_that_knows_no_tenants_logs_a_user_out_of_all(tmp_path):
+    with Node(listen=None, control=False, path=tmp_path, tenant=TENANT.get) as node:
+        ended, kept = (inside("acme", Sessions(node).log_in, user) for user in (7, 8))
+    with Node(listen=None, control=False, path=tmp_path) as node:
+        Sessions(node).log_out_everywhere(7)
+    with Node(listen=None, control=False, path=tmp_path, tenant=TENANT.get) as node, TENANT.set("acme"):
+        assert [Sessions(node).get(token) for token in (ended, kept)] == [None, {"user": 8}]
