@@ -206,6 +206,15 @@ def test_the_loser_of_a_counter_that_has_expired_leaves_no_negative_number(trio)
     assert shown(trio) is None
 
 
+@pytest.mark.parametrize("ttl_s", [0.01, 0.08, 0.5, 30])
+def test_the_loser_of_a_counter_leaves_the_hit_of_the_winner_whenever_its_own_expires(trio, ttl_s):
+    propose(trio[0], 1, COUNTER)
+    trio.advance("10ms")
+    assert verdict(trio, propose(trio[1], 1, COUNTER, ttl_s=ttl_s)) is False
+    trio.advance("2s")
+    assert shown(trio) == 1
+
+
 # ---- a caller that gives up ---------------------------------------------------------------------------------------
 
 
