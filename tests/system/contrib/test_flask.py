@@ -7,7 +7,8 @@ import pytest
 from flask import Flask, Response, redirect, send_file
 from flask_caching import Cache
 
-from crdtcache import EncodeError
+from crdtcache import EncodeError, Node
+from crdtcache.contrib.flask import CrdtCache
 from tests.system.contrib.support import script
 from tests.unit.runtime.test_election import at_once
 
@@ -23,6 +24,27 @@ def test_an_evicted_value_is_fetched_for_flask():
                 assert cluster.converged() and cluster[0].evict("flask_cache_:session")
                 assert find("session")
     """)
+
+
+@pytest.mark.parametrize("key", ["price", ("price", 7)])
+@pytest.mark.parametrize("delete", [CrdtCache.delete, lambda cache, key: cache.delete_many("other", key)])
+def test_a_delete_ends_the_result_whose_run_has_set_the_key_after_a_miss(key, delete):
+    prices = [1]
+    with Node(listen=None, control=False) as node:
+        cache = CrdtCache(node)
+
+        @node.cached(key="offer", ttl="1h")
+        def offer():
+            if (price := cache.get(key)) is None:
+                cache.set(key, price := prices[-1])
+            return price
+
+        assert offer() == 1
+        prices.append(2)
+        cache.delete_many("other", "unrelated")
+        assert offer.peek() == 1
+        delete(cache, key)
+        assert offer() == 2
 
 
 def test_flasks_views_and_functions():
