@@ -60,7 +60,7 @@ class ViewDecorator:
         elif KeyOf(function).names[:1] in (("self",), ("args",)):
             serve = functools.partial(self._serve_unbound, function)
         else:
-            serve = functools.partial(DjangoPages(self._cache, function, self._options).serve, function)
+            serve = functools.partial(self._serve_function, DjangoPages(self._cache, function, self._options), function)
 
         def call(*args: Any, **kwargs: Any) -> Any:
             return serve(*args, **kwargs)
@@ -73,6 +73,12 @@ class ViewDecorator:
     def _serve_class(self, function: Callable[..., Any], request: Any, /, *args: Any, **kwargs: Any) -> Any:
         setattr(request, _DECORATOR, self)
         return function(request, *args, **kwargs)
+
+    def _serve_function(self, pages: DjangoPages, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+        """`function` may still be a method, whose first parameter has another name than `self`."""
+        if len(args) > 1 and _is_method_of(args[0], function):
+            return self._serve_unbound(function, *args, **kwargs)
+        return pages.serve(function, *args, **kwargs)
 
     def _serve_unbound(self, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
         """`function` takes `self` or any arguments, so only a call tells whether it is a method."""
@@ -106,6 +112,12 @@ def _view_behind(function: Any) -> Any:
     """The view whose bound method `method_decorator` has wrapped in `function`, or None."""
     inner = inspect.unwrap(function, stop=lambda layer: isinstance(layer, functools.partial))
     return getattr(inner.func, "__self__", None) if isinstance(inner, functools.partial) else None
+
+
+def _is_method_of(instance: object, function: object) -> bool:
+    """Whether `instance` is a view, or `function` was defined in one of its classes."""
+    owner = getattr(function, "__qualname__", "").rpartition(".")[0]
+    return isinstance(instance, View) or any(kind.__qualname__ == owner for kind in type(instance).__mro__)
 
 
 def _hook_dispatch(kind: Any) -> None:

@@ -170,6 +170,31 @@ def test_each_kind_of_view_has_pages_for_each_user_and_tenant_that_end_with_thei
     script(SITE + code)
 
 
+def test_the_first_parameter_of_a_method_may_have_any_name():
+    code = """
+    class Handler(View):
+        @page
+        def get(this, request, n):
+            return HttpResponse(text(request))
+
+    class Dispatcher(View):
+        @page
+        def dispatch(view, request, n):
+            return super().dispatch(request, n=n)
+        def get(_, request, n):
+            return HttpResponse(text(request))
+
+    class Admin:
+        @page
+        def report(site, request, n):
+            return HttpResponse(text(request))
+
+    for view in (Handler.as_view(), Dispatcher.as_view(), Admin().report):
+        check(view)
+    """
+    script(SITE + code)
+
+
 def test_a_hit_skips_no_check_of_a_class_or_of_rest_framework():
     needed("rest_framework")
     code = """
