@@ -5,7 +5,10 @@ from contextlib import contextmanager
 
 import flask
 import pytest
+from dogpile.cache import make_region
 
+import crdtcache.contrib.dogpile  # noqa: F401
+from crdtcache import Node
 from crdtcache.contrib.middleware import CrdtCacheWSGI
 from crdtcache.contrib.responses import cached_view
 from crdtcache.testing import Simulation, sleep
@@ -268,3 +271,45 @@ def test_two_crossed_sets_do_not_end_a_conditional_one(one_copy_per_host):
         sim.request(lambda shop: shop.cache.set("motto", "other"), at=slow)
         sleep(1)
         assert [sim.call(lambda shop: shop.cache.get("motto"), at=host) for host in sim.hosts] == ["last", "last"]
+
+
+def region_of(cache):
+    return make_region().configure("crdtcache", arguments={"node": cache})
+
+
+def test_a_caller_that_waits_for_the_mutex_of_dogpile_gets_no_row_from_before_a_crossed_delete():
+    def load(region, takes):
+        def query():
+            row = rows["price"]
+            time.sleep(takes)
+            return row
+
+        return region.get_or_create("price", query)
+
+    rows = {"price": 0}
+    with Simulation(region_of, 2, workers=2, one_copy_per_host="process") as sim:
+        quick, slow = sim.hosts
+        sim.fault("delay", slow, 600, by=0.02)
+        sim.fault("skew", slow, 600, by=-0.03)
+        sleep(2)
+        sim.call(load, 0, at=quick, worker=0)
+        sleep(1.5)
+        rows["price"] = 1
+        sim.request("delete", "price", at=quick, worker=1)
+        sleep(0.002)
+        sim.request(load, 0.2, at=quick, worker=0)
+        sleep(0.003)
+        rows["price"] = 2
+        sim.call("delete", "price", at=slow)
+        waiter = sim.request(load, 0, at=quick, worker=0)
+        sleep(0.002)
+        assert sim.call(load, 0, at=slow) == 2
+        sim.settle()
+    assert waiter.result == 2
+
+
+def test_a_result_of_dogpile_replaces_what_its_creator_has_set():
+    region = region_of(Node())
+    region.delete("price")
+    assert region.get_or_create("price", lambda: region.set("price", "pending") or "done") == "done"
+    assert region.get("price") == "done"
