@@ -17,6 +17,7 @@ from collections import OrderedDict
 from collections.abc import Iterator, Mapping
 from typing import Final
 
+from crdtcache.core.bounded import remember
 from crdtcache.core.clock import COUNTER_BITS, PIN, REPEATED, STEP
 from crdtcache.core.entry import AS_OF, DEAD, LOADING, STAMP, STATE, VALUE, Entry, Key, is_guard, is_pinned, is_session
 from crdtcache.core.map.clears import is_in_namespace
@@ -43,9 +44,8 @@ class Crossings:
     def note[Name](self, notes: OrderedDict[Name, int], name: Name, known: int) -> int:
         """Record in `notes` that the loads which follow the change as of `known` are outdated. Returns the note."""
         notes.pop(name, None)
-        notes[name] = least = (known | (STEP - 1)) + 1
-        if len(notes) > _MOST_NOTED:
-            notes.popitem(last=False)
+        least = (known | (STEP - 1)) + 1
+        remember(notes, name, least, _MOST_NOTED)
         return least
 
     def least_as_of(self, key: Key, clear_version: tuple[int, int]) -> int:

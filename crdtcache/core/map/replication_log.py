@@ -25,6 +25,7 @@ values.
 from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
 
 from crdtcache.core.entry import Key, Order
 from crdtcache.native import untracked
@@ -36,19 +37,17 @@ Record = tuple[int, "Key | None", "Order | None", int]
 """(stamp, key, base, since). `since` equals the stamp if the record stands for one write."""
 
 
+@dataclass(slots=True, eq=False)
 class Column:
     """The recent writes of one writer process, in parallel lists to save memory."""
 
-    __slots__ = ("bases", "floor", "keys", "sinces", "stamps")
-
-    def __init__(self) -> None:
-        # An array saves memory. The native table holds no int objects that a list could share, so a list would need a
-        # new object for each stamp.
-        self.stamps = array("Q")
-        self.keys: list[Key | None] = untracked([])
-        self.bases: dict[int, Order] = {}
-        self.sinces: dict[int, int] = {}
-        self.floor = 0
+    floor: int
+    # An array saves memory. The native table holds no int objects that a list could share, so a list would need a new
+    # object for each stamp.
+    stamps: array[int] = field(default_factory=lambda: array("Q"))
+    keys: list[Key | None] = field(default_factory=lambda: untracked([]))
+    bases: dict[int, Order] = field(default_factory=dict)
+    sinces: dict[int, int] = field(default_factory=dict)
 
     def drop(self, count: int) -> None:
         """Remove the oldest `count` records."""
@@ -84,11 +83,9 @@ class Log:
 
         A new log starts at the prune point, or at `floor` if that is lower.
         """
-        column = self._columns.get(origin)
-        if column is None:
-            column = self._columns[origin] = Column()
-            column.floor = self.least if floor is None else min(floor, self.least)
-        return column
+        if origin not in self._columns:
+            self._columns[origin] = Column(self.least if floor is None else min(floor, self.least))
+        return self._columns[origin]
 
     def floor(self, origin: int) -> int:
         """The least stamp after which a delta of `origin` can be made."""
@@ -143,10 +140,7 @@ class Log:
 
     def after(self, origin: int, lo: int) -> Iterator[Record]:
         """The records of `origin` above `lo`, in order. The caller has checked that `lo >= floor(origin)`."""
-        column = self._columns.get(origin)
-        if column is None:
-            return
-        stamps, keys, bases, sinces = column.stamps, column.keys, column.bases, column.sinces
+        stamps, keys, bases, sinces = self.records(origin)
         for i in range(bisect_right(stamps, lo), len(stamps)):
             stamp = stamps[i]
             yield stamp, keys[i], bases.get(stamp) if bases else None, sinces.get(stamp, stamp) if sinces else stamp
