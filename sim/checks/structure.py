@@ -59,7 +59,7 @@ def check_map(lwwmap: LWWMap) -> None:
     """Check all parts of the map, and that no entry is ahead of its clock."""
     check_table(lwwmap.table)
     check_log(lwwmap.log)
-    _check_context(lwwmap.context, lwwmap.origin)
+    check_context(lwwmap.context, lwwmap.origin)
     _check_counters(lwwmap)
     entries = lwwmap.table.entries
     dead = {key for key, entry in entries.items() if entry[STATE] == DEAD}
@@ -81,7 +81,7 @@ def check_log(log: Log) -> None:
         assert {*column.bases, *column.sinces} <= {*column.stamps}, "notes of records that are gone"
 
 
-def _check_context(context: Context, own: int) -> None:
+def check_context(context: Context, own: int) -> None:
     """Each dot is beyond its frontier, and each `last` is within."""
     for origin, dots in context._dots.items():
         assert dots, f"empty dots of {origin:016x}"
