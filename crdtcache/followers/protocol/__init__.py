@@ -8,7 +8,7 @@ it caches.
 
 The rules are under "Followers" in `core/RULES.md`.
 
-- In the follower: `follower` reads and writes, with its `near_cache` and the `held_keys` that may not be evicted.
+- In the follower: `follower` reads and writes, with its `near_cache`.
   `write_queue` keeps its writes, `lost_writes` those that no wait may confirm, and `calls` its open requests.
   `stream_and_lease` talks to the upstream, and `hidden_values` hides the old values of a new one.
 - In the replica: `upstream` answers, with the records of `served_followers` and their `lent_origins`. `apply_writes`

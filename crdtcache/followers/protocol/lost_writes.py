@@ -21,30 +21,24 @@ class LostWrites:
 
     def __init__(self) -> None:
         self.count = 0
-        self._callers: WeakSet[object] | None = None
+        self._callers: WeakSet[object] = WeakSet()
 
     def add(self, caller: Caller | None = None) -> None:
         """Count one write."""
         self.count += 1
         if caller is not None and (alive := caller()) is not None:
-            self._note(alive)
-
-    def _note(self, caller: object) -> None:
-        if self._callers is None:
-            self._callers = WeakSet()
-        self._callers.add(caller)
+            self._callers.add(alive)
 
     def take_from(self, other: LostWrites) -> None:
         """Move all that `other` has into this record."""
         self.count += other.count
-        for caller in other._callers or ():
-            self._note(caller)
+        self._callers |= other._callers
         other.clear()
 
     def clear(self) -> None:
         """Forget all."""
         self.count = 0
-        self._callers = None
+        self._callers.clear()
 
     def report(self, current_caller: Callable[[], object]) -> int:
         """The number of losses that must fail a wait of the current thread or task. They then count as reported."""

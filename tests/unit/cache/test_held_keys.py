@@ -1,6 +1,6 @@
 """The keys that a follower keeps for its running decisions."""
 
-from crdtcache.followers.protocol.held_keys import HeldKeys
+from crdtcache.followers.protocol.near_cache import HeldKeys
 
 
 def test_a_key_is_held_until_its_last_holder_lets_go():
