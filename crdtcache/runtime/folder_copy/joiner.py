@@ -8,6 +8,7 @@ import shutil
 import threading
 from collections.abc import Callable
 from contextlib import AbstractContextManager, closing, suppress
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -55,24 +56,17 @@ def may_copy(settings: Settings) -> bool:
     return has_value_log and has_seeds and tcp_sockets.REPLACEMENT.get() is None
 
 
+@dataclass(eq=False, repr=False)
 class Joiner:
-    """Gets a copy for `replica`, which has no link yet. `lock` is that of the node."""
+    """Gets a copy for a replica that has no link yet. `_lock` is that of the node."""
 
-    def __init__(
-        self,
-        settings: Settings,
-        replica: Replica,
-        lock: AbstractContextManager[object],
-        clock: TimeSource,
-        progress: StartProgress,
-    ) -> None:
-        self._settings = settings
-        self._replica = replica
-        self._lock = lock
-        self._clock = clock
-        self._progress = progress
-        self._links: list[FrameStream] = []  # all that are open
-        self._giver: _CalledSeed | None = None
+    _settings: Settings
+    _replica: Replica
+    _lock: AbstractContextManager[object]
+    _clock: TimeSource
+    _progress: StartProgress
+    _links: list[FrameStream] = field(default_factory=list)  # all that are open
+    _giver: _CalledSeed | None = None
 
     def fill(self, folder: Path, fork_lock: AbstractContextManager[object], is_closing: Callable[[], bool]) -> None:
         """Put a copy into `folder`, if a seed gives one. Call it in a thread without an event loop."""

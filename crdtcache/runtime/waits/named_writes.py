@@ -1,6 +1,7 @@
 """Waiting for the writes that the region has named in a roll call (`core.spread.roll_call`)."""
 
 from contextlib import AbstractContextManager
+from dataclasses import dataclass
 from itertools import filterfalse
 from typing import Final
 
@@ -11,27 +12,23 @@ from crdtcache.process.wait import Wakeable, now
 _LOOK_S: Final = 0.02  # the interval at which another member is asked for late writes
 
 
+@dataclass(eq=False)
 class NamedWrites:
-    """The wait for the writes that were named in answer to the roll call with the stamp `call`.
+    """The wait for the writes that were named in answer to the roll call with the stamp `_call`.
 
-    A wait on behalf of a follower needs no `driver`, because the server sends all requests at the end of its turn.
+    A wait on behalf of a follower needs no `_driver`, because the server sends all requests at the end of its turn.
     """
 
-    def __init__(
-        self,
-        replica: Replica,
-        lock: AbstractContextManager[object],
-        clock: TimeSource,
-        driver: Wakeable | None,
-        call: int,
-    ) -> None:
-        self._replica = replica
-        self._lock = lock
-        self._clock = clock
-        self._driver = driver
+    _replica: Replica
+    _lock: AbstractContextManager[object]
+    _clock: TimeSource
+    _driver: Wakeable | None
+    _call: int
+
+    def __post_init__(self) -> None:
         self._look_s = now() + _LOOK_S
-        with lock:
-            self._missing = replica.acks.roll_call.named(call)
+        with self._lock:
+            self._missing = self._replica.acks.roll_call.named(self._call)
 
     def step(self) -> bool:
         """Whether all have arrived. A member on their way may be stalled, so late ones are sought at the others."""
