@@ -90,7 +90,7 @@ class _SharedNode:
             else:
                 self._start()
         except Exception:
-            self._give_up()
+            self._assembly.lifecycle.close(TIMEOUTS.port_release_s)
             _connections.pop(id(self), None)
             raise
         self._callers += 1
@@ -104,9 +104,6 @@ class _SharedNode:
         self.node.start()
         # A worker has waited for its replica in `start` already. A replica has read its disk there.
         self._wait(now() - began_s if self._assembly.state.remote.exists else 0.0)
-
-    def _give_up(self) -> None:
-        self._assembly.lifecycle.close(TIMEOUTS.port_release_s)
 
     def _start_in_worker(self) -> None:
         """The first use under uWSGI. Until the workers are forked, the node works without a network."""
