@@ -67,8 +67,8 @@ class LargeArgument:
 
     def _of_large(self, part: Any, *, keeps_order: bool = False) -> Iterator[bytes]:
         self._large_parts += 1
-        if self._large_parts == _MANY_PARTS:
-            self._check_size()
+        if self._large_parts == _MANY_PARTS and is_endless(self._argument):
+            raise _TooLarge("it takes more than 4 GB, since a part counts each time that it appears")
         kind = type(part)
         if kind is str or kind is bytes:
             yield from _of_scalar(part, HALVES)
@@ -85,10 +85,6 @@ class LargeArgument:
             yield from self._of_array(part)
         else:
             yield from self._of_object(part)
-
-    def _check_size(self) -> None:
-        if is_endless(self._argument):
-            raise _TooLarge("it takes more than 4 GB, since a part counts each time that it appears")
 
     def _of_array(self, array: Any) -> Iterator[bytes]:
         self._format = RICH

@@ -28,17 +28,9 @@ def source_place(function: Any, code: CodeType) -> list[object]:
     The place is the first line, the span of the last instruction, and the names that it uses. The last two tell
     lambdas on one line apart.
     """
-    last = max((span for span in code.co_positions() if None not in span), default=None)
-    return [_digest(_source(function, code), code), (code.co_firstlineno, last, code.co_names)]
-
-
-def _source(function: Any, code: CodeType) -> str:
-    """The text of the file, or notebook cell, that defines the function; empty if there is none."""
     linecache.checkcache(code.co_filename)
-    return "".join(linecache.getlines(code.co_filename, getattr(function, "__globals__", None)))
-
-
-def _digest(text: str, code: CodeType) -> bytes:
-    """A digest of the source of a function; of its code where there is no text."""
-    # Version 0 of the `marshal` format is used, because it gives the same bytes for the same code in every process.
-    return hashlib.blake2b(text.encode("utf-8", "replace") or marshal.dumps(code, 0), digest_size=16).digest()
+    text = "".join(linecache.getlines(code.co_filename, getattr(function, "__globals__", None)))  # or a notebook's cell
+    # Without a text the code stands in. Version 0 of `marshal` gives the same bytes for it in every process.
+    source = text.encode("utf-8", "replace") or marshal.dumps(code, 0)
+    last = max((span for span in code.co_positions() if None not in span), default=None)
+    return [hashlib.blake2b(source, digest_size=16).digest(), (code.co_firstlineno, last, code.co_names)]
