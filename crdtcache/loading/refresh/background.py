@@ -12,6 +12,7 @@ import sys
 import threading
 from collections.abc import Callable, Coroutine, Hashable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from functools import partial
 from typing import Any, Final, NamedTuple, Protocol
 lazy import asyncio
 
@@ -115,10 +116,7 @@ class Background:
         `state` restores the caller's Django or Flask context there. Nothing begins if the function has too many running
         refreshes, or if one of the keys is already being refreshed.
         """
-
-        def end(*_: object) -> None:
-            self._end(refresh)
-
+        end = partial(self._end, refresh)
         with self._lock:
             if not self.has_room(refresh.source) or any(each.keys & refresh.keys for each in self._running.copy()):
                 return False
@@ -129,7 +127,7 @@ class Background:
                     threading.Thread(target=run, args=arguments, name="crdtcache renewal", daemon=True).start()
                 else:
                     spawn = _in_trio if event_loop() == "trio" else _in_asyncio
-                    refresh.task = spawn(_in_task(refresh, steps, state), end)
+                    refresh.task = spawn(partial(_in_task, refresh, steps, state), end)
             except RuntimeError:  # the process ends, or has no room for a thread
                 self._running.discard(refresh)
                 return False
@@ -178,31 +176,26 @@ def _in_thread(refresh: Refresh, steps: Steps, state: AbstractContextManager[Non
         end()
 
 
-def _in_task(
-    refresh: Refresh, steps: Steps, state: AbstractContextManager[None]
-) -> Callable[[], Coroutine[Any, Any, None]]:
-    async def work() -> None:
-        asgiref = imported("asgiref.sync") if "django.db" in sys.modules and event_loop() == "asyncio" else None
-        with _reporting(refresh), state:
-            # The refresh's `sync_to_async` calls get their own thread, and so their own connection.
-            async with asgiref.ThreadSensitiveContext() if asgiref else nullcontext():
-                try:
-                    await await_(steps)
-                finally:
-                    if asgiref:
-                        await asgiref.sync_to_async(_close_connections)()
-
-    return work
+async def _in_task(refresh: Refresh, steps: Steps, state: AbstractContextManager[None]) -> None:
+    asgiref = imported("asgiref.sync") if "django.db" in sys.modules and event_loop() == "asyncio" else None
+    with _reporting(refresh), state:
+        # The refresh's `sync_to_async` calls get their own thread, and so their own connection.
+        async with asgiref.ThreadSensitiveContext() if asgiref else nullcontext():
+            try:
+                await await_(steps)
+            finally:
+                if asgiref:
+                    await asgiref.sync_to_async(_close_connections)()
 
 
-def _in_asyncio(work: Callable[[], Coroutine[Any, Any, None]], end: Callable[..., None]) -> _RunningRefresh:
+def _in_asyncio(work: Callable[[], Coroutine[Any, Any, None]], end: Callable[[], None]) -> _RunningRefresh:
     loop = asyncio.get_running_loop()
     task = loop.create_task(work(), name="crdtcache renewal", context=caller_state.variables())
-    task.add_done_callback(end)
+    task.add_done_callback(lambda _: end())
     return _RunningRefresh(lambda: loop.call_soon_threadsafe(task.cancel), is_lost=lambda: not loop.is_running())
 
 
-def _in_trio(work: Callable[[], Coroutine[Any, Any, None]], end: Callable[..., None]) -> _RunningRefresh:
+def _in_trio(work: Callable[[], Coroutine[Any, Any, None]], end: Callable[[], None]) -> _RunningRefresh:
     scope, token = trio.CancelScope(), trio.lowlevel.current_trio_token()
 
     async def cancellable() -> None:

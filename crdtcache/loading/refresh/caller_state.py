@@ -83,14 +83,6 @@ def _with_urls(urls: ModuleType, urlconf: object, prefix: str) -> Iterator[None]
 # ---- Flask -----------------------------------------------------------------------------------------------------------
 
 
-def _flask_globals() -> dict[str, object]:
-    """The attributes of Flask's `g`, except resources with a `close` method, which each context opens for itself."""
-    flask = imported("flask")
-    if flask is None or not flask.has_app_context():
-        return {}
-    return {name: value for name in flask.g if not hasattr(type(value := flask.g.get(name)), "close")}
-
-
 def _of_flask() -> Iterator[AbstractContextManager[object]]:
     """A new context of the caller's Flask application, with a copy of `g`.
 
@@ -105,6 +97,8 @@ def _of_flask() -> Iterator[AbstractContextManager[object]]:
         babel.get_locale()
         babel.get_timezone()
     context = flask.current_app.app_context()
-    for name, value in _flask_globals().items():
-        setattr(context.g, name, copy.copy(value) if type(value) is SimpleNamespace else value)
+    for name in flask.g:
+        value = flask.g.get(name)
+        if not hasattr(type(value), "close"):  # each context opens such a resource for itself
+            setattr(context.g, name, copy.copy(value) if type(value) is SimpleNamespace else value)
     yield context
