@@ -5,7 +5,6 @@ wait for a load that hangs). `run_and_store` runs the function. `core.map.load_o
 beats an invalidation.
 
 - `source` has the options and counts of a function, and `producer` one call of it.
-- `saved_values` decides whether a value from `put` or `writes` counts as a hit.
 - `shared_tag_versions` stores the tags of a large batch once, and `regional_keys` lists regional values.
 - `awaited_changes` stores the result of an async function without blocking its loop.
 """

@@ -84,7 +84,6 @@ class _TransactionTracker:
             unseen.wrote = True
 
     def transaction(self) -> _OfConnection | None:
-        """The open transaction of the connection."""
         if not _in_transaction(self._connection):
             self.end(committed=False)
         elif self._transaction is None:
@@ -94,7 +93,6 @@ class _TransactionTracker:
         return self._transaction
 
     def end(self, *, committed: bool) -> None:
-        """End the open transaction, if there is one."""
         transaction, self._transaction = self._transaction, None
         if transaction is not None:
             transaction.end(committed=committed)

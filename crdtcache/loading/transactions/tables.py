@@ -239,7 +239,7 @@ class DefaultRun(Run):
 
     def tag_versions(self) -> TagVersions:
         """Those for the value. It has none unless the default or a value in it has read a declared table."""
-        learned = tuple(self.learned or ())
+        learned = tuple(self.learned)
         return learned if self in _read_by or _has_table(learned) else ()
 
 
