@@ -18,12 +18,11 @@ but no message would ever be late, and no connection would break in the middle o
 import logging
 import secrets
 import threading
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
-from types import TracebackType
 from typing import Any, Self, overload
 
 import trio
@@ -133,7 +132,7 @@ class LocalCluster(Sequence[Node[Any, Any]]):
                 self._nodes.append(node.start())
             self._meet()
         except BaseException:
-            self._close()
+            self.__exit__()
             raise
         return self
 
@@ -166,10 +165,7 @@ class LocalCluster(Sequence[Node[Any, Any]]):
         # in a large cluster, some pairs never link. Rule: "sparse links" (W4).
         wait_until(lambda: all(peer.connected for node in self for peer in node.peers), _MEET_S / 4)
 
-    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, tb: TracebackType | None) -> None:
-        self._close()
-
-    def _close(self) -> None:
+    def __exit__(self, *_: object) -> None:
         # Hide the last node's warning that its entries are lost, which is expected at the end of a test.
         def is_news(record: logging.LogRecord) -> bool:
             return not str(record.msg).startswith("closing as the last")
@@ -294,10 +290,6 @@ class LocalCluster(Sequence[Node[Any, Any]]):
 
     def __len__(self) -> int:
         return len(self._regions)
-
-    def __iter__(self) -> Iterator[Node[Any, Any]]:
-        self._check_began()
-        return iter(self._nodes)
 
     def __repr__(self) -> str:
         cuts = sorted("|".join(sorted(pair)) for pair in self._cuts)

@@ -10,7 +10,7 @@ import random
 from collections.abc import Collection, Sequence
 from typing import Protocol
 
-from crdtcache.testing.engine.faults import Pairs, between
+from crdtcache.testing.engine.network import Pairs, between
 from sim.engine.adapter import SimNode
 from sim.engine.clocks import CLOCK_FAULTS
 from sim.engine.network import Network

@@ -12,7 +12,7 @@ from types import FunctionType, ModuleType
 from typing import Any, Final
 
 from crdtcache.testing.copies.sources import define_again
-from crdtcache.testing.virtual.patches import Patches
+from crdtcache.testing.virtual.patches import Patches, forward_operators
 from crdtcache.testing.virtual.scheduler import current, here
 
 _OPERATORS: Final = "call getitem setitem delitem contains iter len enter exit aenter aexit repr setattr delattr"
@@ -31,18 +31,13 @@ class _StandIn:
         return bool(_target(self))
 
 
-def _forwarding(name: str) -> Callable[..., Any]:
-    return lambda stand_in, /, *args, **kwargs: getattr(_target(stand_in), name)(*args, **kwargs)
-
-
-for _operator in _OPERATORS.split():
-    setattr(_StandIn, f"__{_operator}__", _forwarding(f"__{_operator}__"))
-
-
 def _target(stand_in: _StandIn) -> Any:
     real, find = object.__getattribute__(stand_in, "place")
     found = None if here.task is None else unwrapped(find())
     return found if type(found) is type(real) else real
+
+
+forward_operators(_StandIn, _OPERATORS, _target)
 
 
 def _in_own_copy(module: str, name: str) -> object:

@@ -3,7 +3,6 @@
 timeline    virtual time
 clocks      the clocks of a host
 network     links that are slow, or break
-faults      which links a fault strikes
 rand        random numbers that depend only on the seed and the decision
 shrinking   finds the few steps that make a run fail
 """

@@ -1,7 +1,7 @@
 """What each fault does to a host."""
 
 import random
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
@@ -9,7 +9,7 @@ from functools import partial
 from typing import Final
 
 from crdtcache.errors import ConfigError
-from crdtcache.testing.engine.faults import Pairs, between
+from crdtcache.testing.engine.network import Pairs, between
 from crdtcache.testing.simulation.hosts import Host
 from crdtcache.testing.simulation.steps import Fault, Request
 from crdtcache.testing.virtual.placement import lose_disk
@@ -83,9 +83,7 @@ class Faults:
         self._steps = steps
         self._without = without
         self._observers = observers
-        self._delays_ms: Counter[tuple[int, int]] = Counter()
-        self._losses_ppm: Counter[tuple[int, int]] = Counter()
-        self._rates: defaultdict[tuple[int, int], list[int]] = defaultdict(list)  # the least one applies
+        self._slowdowns: defaultdict[tuple[int, int], list[Fault]] = defaultdict(list)  # by link
 
     def begin(self, order: Order) -> None:
         """Begin a fault at once, from any simulated thread. Raises `ConfigError` for one that would do nothing."""
@@ -135,12 +133,8 @@ class Faults:
             case "power":
                 on_each(network.cut, network.heal)
                 on_each(network.swallow, network.reset)
-            case "delay":
-                self._slow_down(links, self._delays_ms, round(1_000 * fault.by), undo)
-            case "loss":
-                self._slow_down(links, self._losses_ppm, round(1_000_000 * fault.by), undo)
-            case "throttle":
-                on_each(partial(self._throttle, round(fault.by)), partial(self._unthrottle, round(fault.by)))
+            case "delay" | "loss" | "throttle":
+                on_each(partial(self._shape, list.append, fault), partial(self._shape, list.remove, fault))
             case "flap":
                 self._scheduler.spawn(self._scheduler.test.process, "the resets", partial(self._flap, fault, links))
 
@@ -187,26 +181,14 @@ class Faults:
             self._scheduler.unpause(host.machine)
             current().sleep(_AWAKE_S)
 
-    def _slow_down(self, links: Pairs, amounts: Counter[tuple[int, int]], amount: int, undo: ExitStack) -> None:
-        def add(more: int) -> None:
-            for link in links:
-                amounts[link] += more
-                self._shape(link)
-
-        add(amount)
-        undo.callback(add, -amount)
-
-    def _throttle(self, rate: int, one: int, other: int) -> None:
-        self._rates[one, other].append(rate)
-        self._shape((one, other))
-
-    def _unthrottle(self, rate: int, one: int, other: int) -> None:
-        self._rates[one, other].remove(rate)
-        self._shape((one, other))
-
-    def _shape(self, link: tuple[int, int]) -> None:
-        rate = min(self._rates[link], default=0)
-        self._network.slow_down(*link, delay_ms=self._delays_ms[link], loss_ppm=self._losses_ppm[link], rate=rate)
+    def _shape(self, change: Callable[[list[Fault], Fault], None], fault: Fault, one: int, other: int) -> None:
+        """Add `fault` to a link, or remove it. Delays and losses add up, and the least rate applies."""
+        faults = self._slowdowns[one, other]
+        change(faults, fault)
+        delay_ms = sum(round(1_000 * each.by) for each in faults if each.kind == "delay")
+        loss_ppm = sum(round(1_000_000 * each.by) for each in faults if each.kind == "loss")
+        rate = min((round(each.by) for each in faults if each.kind == "throttle"), default=0)
+        self._network.slow_down(one, other, delay_ms=delay_ms, loss_ppm=loss_ppm, rate=rate)
 
     def _skew(self, host: Host, by_ms: int) -> None:
         host.machine.clock.skew_ms += by_ms

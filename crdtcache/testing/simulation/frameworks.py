@@ -40,7 +40,7 @@ def install(patches: Patches, on_a_worker: OnAWorker) -> None:
         patches.function(handle_uncaught_exception, lambda _request, _resolver, info: _raise(info[1]))
         _separate_resolvers(patches)
         _separate_receivers(patches)
-        _skip_csrf_checks(patches)
+        patches.attribute(HttpRequest, "_dont_enforce_csrf_checks", value=True)  # as Django's test client does
         _lend_caches(patches, on_a_worker)
         _refuse_uncommitted_databases(patches)
     if importlib.util.find_spec("flask") is not None:
@@ -95,11 +95,6 @@ def _place_of(function: Any) -> tuple[str, int]:
     return function.__code__.co_filename, function.__code__.co_firstlineno
 
 
-def _skip_csrf_checks(patches: Patches) -> None:
-    """Set the flag that Django's test client sets on each request."""
-    patches.attribute(HttpRequest, "_dont_enforce_csrf_checks", value=True)
-
-
 class _LentCache:
     """One of Django's caches in the test. A worker makes its calls, so a signal handler invalidates in the cluster."""
 
@@ -130,12 +125,9 @@ def _lend_caches(patches: Patches, on_a_worker: OnAWorker) -> None:
 def _separate_resolvers(patches: Patches) -> None:
     """Let each process resolve URLs by itself, so that it finds its own copies of the views."""
 
-    def no_resolvers() -> dict[str, Any]:
-        return {}
-
     def get_resolver(urlconf: str | None = None) -> Any:
         name = urlconf or settings.ROOT_URLCONF
-        known = current().process.own(no_resolvers)
+        known = current().process.own(dict[str, resolvers.URLResolver])
         if name not in known:
             known[name] = resolvers.URLResolver(resolvers.RegexPattern(r"^/"), name)
         return known[name]

@@ -7,8 +7,9 @@ too. One that some object keeps beyond the simulation acts as the original from 
 import ctypes
 import gc
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextlib import ExitStack
+from functools import partial
 from types import MethodType, ModuleType
 from typing import Any
 
@@ -35,45 +36,34 @@ def called_by_the_package(depth: int = 0) -> bool:
     return caller.startswith("crdtcache.") and caller != "crdtcache.testing.simulation.services"
 
 
+def forward_operators(kind: type, names: str, target: Callable[[Any], object]) -> None:
+    """Let each instance of `kind` pass operators on to its `target`. `names` are such as "iter len"."""
+
+    def forwarding(method: str) -> Callable[..., Any]:
+        return lambda instance, /, *args, **kwargs: getattr(target(instance), method)(*args, **kwargs)
+
+    for name in names.split():
+        setattr(kind, f"__{name}__", forwarding(f"__{name}__"))
+
+
 class PerProcess:
     """Stands for a global object, of which each simulated process has its own, from `make`."""
 
     def __init__(self, real: object, make: Callable[[], object]) -> None:
         self._real = real
-        self._make = make
-
-    def _new(self) -> object:
-        return self._make()
+        self._make = partial(make)  # a key of its own, because several have the same `make`
 
     def _target(self) -> Any:
-        return self._real if here.task is None else here.task.process.own(self._new)
+        return self._real if here.task is None else here.task.process.own(self._make)
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._target(), name)
 
-    def __call__(self, *args: Any) -> Any:  # noqa: D102
-        return self._target()(*args)
-
-    def __getitem__(self, key: object) -> Any:
-        return self._target()[key]
-
-    def __setitem__(self, key: object, value: object) -> None:
-        self._target()[key] = value
-
-    def __delitem__(self, key: object) -> None:
-        del self._target()[key]
-
-    def __contains__(self, key: object) -> bool:
-        return key in self._target()
-
-    def __iter__(self) -> Iterator[Any]:
-        yield from self._target()
-
-    def __len__(self) -> int:
-        return len(self._target())
-
     def __bool__(self) -> bool:
         return bool(self._target())
+
+
+forward_operators(PerProcess, "call getitem setitem delitem contains iter len", PerProcess._target)  # noqa: SLF001
 
 
 class Patches(ExitStack):

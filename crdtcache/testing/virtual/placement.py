@@ -35,6 +35,7 @@ _REFUSED: Final = {
     "clock": 'each host has a virtual clock; give the simulation clock=None, and use `sleep` or the fault "skew"',
     "follow": 'no host would have a replica; give the simulation follow=False and one_copy_per_host="process"',
 }
+_MadeNodes: Final = WeakSet[object]
 
 
 def check(settings: Mapping[str, Any]) -> None:
@@ -53,13 +54,9 @@ def _objection(arguments: Mapping[str, Any]) -> str:
     return next((f"{name}= is not simulated: {why}" for name, why in _REFUSED.items() if arguments.get(name)), "")
 
 
-def _no_nodes() -> list[Assembly]:
-    return []
-
-
 def nodes_of(process: Process) -> list[Assembly]:
     """The nodes of `process` that belong to a cluster."""
-    return process.own(_no_nodes)
+    return process.own(list[Assembly])
 
 
 def lose_disk(machine: Machine) -> None:
@@ -135,13 +132,9 @@ class Placement:
         return process.machine.clock.reading(process.scheduler.engine.now)
 
 
-def _made_nodes() -> WeakSet[object]:
-    return WeakSet()
-
-
 def _note_node(real: Callable[..., None], assembly: Assembly, *args: Any, **kwargs: Any) -> None:
     real(assembly, *args, **kwargs)
-    current().process.own(_made_nodes).add(assembly.node)
+    current().process.own(_MadeNodes).add(assembly.node)
     if assembly.settings.peers:
         nodes_of(current().process).append(assembly)
 
@@ -149,7 +142,7 @@ def _note_node(real: Callable[..., None], assembly: Assembly, *args: Any, **kwar
 def _start(real: Callable[..., object], node: Node[Any, Any], *args: Any, **kwargs: Any) -> object:
     """A node from before the simulation gets real threads, because later tests need it."""
     process = current().process
-    if process.kind != "test" or node in process.own(_made_nodes):
+    if process.kind != "test" or node in process.own(_MadeNodes):
         return real(node, *args, **kwargs)
     with outside():
         return real(node, *args, **kwargs)

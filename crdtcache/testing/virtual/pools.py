@@ -44,12 +44,8 @@ def _note_arguments(real: Callable[..., None], pool: ThreadPoolExecutor, /, *arg
     _makers[pool] = partial(ThreadPoolExecutor, *args, **kwargs)
 
 
-def _no_pools() -> WeakKeyDictionary[ThreadPoolExecutor, ThreadPoolExecutor]:
-    return WeakKeyDictionary()
-
-
 def _in_own_pool(real: Callable[..., object], pool: ThreadPoolExecutor, /, *args: Any, **kwargs: Any) -> object:
-    own = current().process.own(_no_pools)
+    own = current().process.own(WeakKeyDictionary[ThreadPoolExecutor, ThreadPoolExecutor])
     if pool not in own:
         own[pool] = _makers.get(pool, partial(ThreadPoolExecutor, _THREADS))()
     return real(own[pool], *args, **kwargs)

@@ -17,7 +17,7 @@ _new_real_lock: Final = partial(_thread.allocate_lock)  # wrapped, or this name 
 def install(patches: Patches) -> None:
     """Replace them."""
     patches.function(_thread.allocate_lock, _VirtualLock)
-    patches.function(threading.RLock, _RLock)
+    patches.function(threading.RLock, vars(threading)["_PyRLock"])  # which is made of such a lock
     patches.everywhere(threading.Lock, _either_class(threading.Lock, _VirtualLock))
     patches.everywhere(queue.SimpleQueue, _either_class(queue.SimpleQueue, queue.Queue))
     patches.function(_thread.start_new_thread, _start_new_thread)
@@ -56,57 +56,6 @@ class _VirtualLock:
 
     def locked(self) -> bool:
         return self._real.locked()
-
-    _at_fork_reinit = __init__
-
-
-class _RLock:
-    """The same for `threading.RLock`, with the methods that `threading.Condition` and `multiprocessing` call."""
-
-    def __init__(self) -> None:
-        self._lock = _VirtualLock()
-        self._owner = 0
-        self._depth = 0
-
-    def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
-        caller = threading.get_ident()
-        if self._owner != caller:
-            if not self._lock.acquire(blocking, timeout):
-                return False
-            self._owner = caller
-        self._depth += 1
-        return True
-
-    __enter__ = acquire
-
-    def release(self, *_: object) -> None:
-        if self._owner != threading.get_ident():
-            raise RuntimeError("cannot release un-acquired lock")
-        self._depth -= 1
-        if not self._depth:
-            self._owner = 0
-            self._lock.release()
-
-    __exit__ = release
-
-    def locked(self) -> bool:
-        return self._lock.locked()
-
-    def _is_owned(self) -> bool:
-        return self._owner == threading.get_ident()
-
-    def _recursion_count(self) -> int:
-        return self._depth if self._is_owned() else 0
-
-    def _release_save(self) -> int:
-        depth = self._depth
-        self._depth = 1
-        self.release()
-        return depth
-
-    def _acquire_restore(self, depth: int) -> None:
-        self.acquire()
-        self._depth = depth
 
     _at_fork_reinit = __init__
 
