@@ -61,21 +61,27 @@ class AccessCheck:
 
         refusal = self._refusal(scope["method"], fields_of(scope)) if scope["type"] == "http" else None
         if refusal is None and not self._admits_any_user and scope["path"] != "/metrics" and _is_of_other_user(scope):
-            refusal = _refused(403, "without a token, this port serves only the user who runs it, if that is known")
+            refusal = text_response(
+                403, "without a token, this port serves only the user who runs it, if that is known"
+            )
         await (refusal or self._app)(scope, receive, send_safely)
 
     def _refusal(self, method: str, headers: dict[str, str]) -> Response | None:
         if _comes_from_another_site(method, headers):
-            return _refused(403, "a page of another site may not use this cache")
+            return text_response(403, "a page of another site may not use this cache")
         if self._token:
             if _shows(headers, self._token):
                 return None
             asks = {"www-authenticate": 'Basic realm="crdtcache: any name, and the token as password"'}
-            return _refused(401, "this needs the token: as password of any user, or as `Authorization: Bearer`", asks)
+            return text_response(
+                401, "this needs the token: as password of any user, or as `Authorization: Bearer`", asks
+            )
         if not self._local:
-            return _refused(403, "beyond this machine there are only /healthz and /readyz, unless the port has a token")
+            return text_response(
+                403, "beyond this machine there are only /healthz and /readyz, unless the port has a token"
+            )
         if not _names_this_machine(headers.get("host", "")):
-            return _refused(403, "without a token, only names of this machine are served, such as localhost")
+            return text_response(403, "without a token, only names of this machine are served, such as localhost")
         return None
 
 
@@ -89,7 +95,8 @@ def _is_of_other_user(scope: Scope) -> bool:
         return True
 
 
-def _refused(status: int, text: str, headers: dict[str, str] | None = None) -> Response:
+def text_response(status: int, text: str, headers: dict[str, str] | None = None) -> Response:
+    """A response with one line of text."""
     return PlainTextResponse(f"{text}\n", status, headers)
 
 
@@ -97,10 +104,8 @@ def _comes_from_another_site(method: str, headers: dict[str, str]) -> bool:
     site = headers.get("sec-fetch-site")
     # Trust `Sec-Fetch-Site` if it is there, because the browser sets it and no page can forge it.
     if site is not None:
-        follows_link = method == "GET" and (headers.get("sec-fetch-mode"), headers.get("sec-fetch-dest")) == (
-            "navigate",
-            "document",
-        )
+        opens_page = headers.get("sec-fetch-mode") == "navigate" and headers.get("sec-fetch-dest") == "document"
+        follows_link = method == "GET" and opens_page
         return site not in ("same-origin", "none") and not follows_link
     # Otherwise compare `Origin` with `Host`. Old browsers send no `Sec-Fetch-Site`, and no browser sends it over plain
     # HTTP to another machine.

@@ -31,7 +31,7 @@ from crdtcache.core.clock import Reading
 from crdtcache.core.entry import Version
 from crdtcache.process.event_loops import in_thread
 from crdtcache.process.steps import await_
-from crdtcache.server.http.access import fields_of
+from crdtcache.server.http.access import fields_of, text_response
 from crdtcache.server.redis.conversion import text_of
 from crdtcache.server.redis.keyspace import Keyspace, LoadingError
 from crdtcache.server.redis.protocol import CommandError
@@ -71,19 +71,19 @@ class KeyResource:
         if path.startswith(f"{scope.get('root_path', '')}/"):  # the app may be mounted in another one
             path = path.removeprefix(scope.get("root_path", ""))
         if not path.startswith(_PATH):
-            response = _said(404, "Not Found")
+            response = text_response(404, "Not Found")
         elif scope["method"] not in _METHODS:
-            response = _said(405, "Method Not Allowed", {"allow": ", ".join(_METHODS)})
+            response = text_response(405, "Method Not Allowed", {"allow": ", ".join(_METHODS)})
         else:
             response = await self._respond(Request(scope, receive), path.removeprefix(_PATH))
         await response(scope, receive, send)
 
     def _too_large(self) -> Response:
-        return _said(413, f"a value has at most {self._keyspace.largest} bytes")
+        return text_response(413, f"a value has at most {self._keyspace.largest} bytes")
 
     async def _respond(self, request: Request, key: str) -> Response:
         if "\N{REPLACEMENT CHARACTER}" in key:
-            return _said(400, "a key in a URL is UTF-8 with %xx for all but letters and digits")
+            return text_response(400, "a key in a URL is UTF-8 with %xx for all but letters and digits")
         body, fields = bytearray(), fields_of(request.scope)
         if request.method == "PUT":
             if (refusal := _unusable_body(fields)) is not None:
@@ -97,16 +97,18 @@ class KeyResource:
                         if len(body) > self._keyspace.largest:
                             return self._too_large()
             except ClientDisconnect:
-                return _said(400, "the connection ended before the body")
+                return text_response(400, "the connection ended before the body")
 
         def at_once(reading: Reading) -> Response:
             self._keyspace.begin(reading)
             try:
                 return self._answer(request.method, fields, key.encode(), bytes(body))
             except LoadingError:
-                return _said(503, "this node is being filled, or is changing its upstream", {"retry-after": "1"})
+                return text_response(
+                    503, "this node is being filled, or is changing its upstream", {"retry-after": "1"}
+                )
             except CommandError as error:
-                return _said(406, str(error))
+                return text_response(406, str(error))
             finally:
                 self._keyspace.end()
 
@@ -133,7 +135,7 @@ class KeyResource:
                     return Response(status_code=201, headers={"etag": tag})
             return Response(status_code=201)
 
-        return await self._with_key(name, created) if await proposed.has_won() else _said(412, "it is here")
+        return await self._with_key(name, created) if await proposed.has_won() else text_response(412, "it is here")
 
     async def _with_key(self, name: str, answer: Callable[[Reading], Response]) -> Response:
         """Call `answer` under the node's lock. A follower first fetches the key in a thread, to keep the loop free."""
@@ -147,11 +149,13 @@ class KeyResource:
         if method in ("GET", "HEAD"):
             return self._get(fields, name, tag)
         if fields.get("if-match", "*").strip() != "*" and self._keyspace.region.has_rivals():
-            return _said(501, "another node may write at the same time, so If-Match cannot hold: take a lock instead")
+            return text_response(
+                501, "another node may write at the same time, so If-Match cannot hold: take a lock instead"
+            )
         if (refusal := _other_version(fields, tag)) is not None:
             return refusal
         if has_tag(fields.get("if-none-match", ""), tag, weak=True):
-            return _said(412, "it is here")
+            return text_response(412, "it is here")
         if "if-none-match" in fields and not tag:
             self._keyspace.refuse_if_assumed_absent(name)
         if method == "PUT":
@@ -164,7 +168,7 @@ class KeyResource:
         found = self._keyspace.find(name)
         self._keyspace.count(self._keyspace.key(name), hit=found is not None)
         if found is None:
-            return _said(404, "not here; inspect?key=... says why")
+            return text_response(404, "not here; inspect?key=... says why")
         value, expires = found
         text = text_of(value)
         if (refusal := _other_version(fields, tag)) is not None:
@@ -189,19 +193,15 @@ class KeyResource:
         if "max-age" in wish:
             found = _TIME_TO_LIVE.search(wish)
             if found is None:
-                return _said(400, f"Cache-Control: {wish}: write the seconds, as in max-age=3600")
+                return text_response(400, f"Cache-Control: {wish}: write the seconds, as in max-age=3600")
             expires = self._keyspace.now_ms + int(found[1]) * 1_000
         is_over = expires is not None and expires <= self._keyspace.now_ms
         if is_new and "if-none-match" in fields and not is_over and self._keyspace.region.has_rivals():
             has_won = self._keyspace.propose(name, body, expires)
-            return _said(412, "it is here") if has_won is None else _Proposed(has_won)
+            return text_response(412, "it is here") if has_won is None else _Proposed(has_won)
         self._keyspace.put(name, body, expires)
         tag = self._tag(name)  # empty if max-age=0 has expired the value at once
         return Response(status_code=201 if is_new and tag else 204, headers={"etag": tag} if tag else None)
-
-
-def _said(status: int, text: str, headers: dict[str, str] | None = None) -> Response:
-    return PlainTextResponse(f"{text}\n", status, headers)
 
 
 def _announced_bytes(fields: dict[str, str]) -> float:
@@ -212,9 +212,9 @@ def _announced_bytes(fields: dict[str, str]) -> float:
 def _unusable_body(fields: dict[str, str]) -> Response | None:
     """The error response for a PUT with a partial or compressed body, else None (RFC 9110, 14.5 and 15.5.16)."""
     if "content-range" in fields:
-        return _said(400, "a PUT replaces the whole value: send it without Content-Range")
+        return text_response(400, "a PUT replaces the whole value: send it without Content-Range")
     if {coding.strip() for coding in fields.get("content-encoding", "").lower().split(",")} - {"", "identity"}:
-        return _said(
+        return text_response(
             415, "a body is stored as it is: send it without Content-Encoding", {"accept-encoding": "identity"}
         )
     return None
@@ -224,4 +224,4 @@ def _other_version(fields: dict[str, str], tag: str) -> Response | None:
     """The refusal if `If-Match` wants another version than `tag`, which is "" if there is no value."""
     if "if-match" not in fields or has_tag(fields["if-match"], tag, weak=False):
         return None
-    return _said(412, f"the version is {tag}" if tag else "there is no value")
+    return text_response(412, f"the version is {tag}" if tag else "there is no value")

@@ -4,7 +4,7 @@
   has the state that all clients share.
 - The commands: `string_commands` for values, `key_commands` for expiry, deletion and search, `connection_commands`,
   `client_commands`, `server_commands`, `script_commands` with `lua`, and `tracking_commands`.
-- The data: `keyspace` reads and changes entries, `keyspace_walk` lists them by a `glob`, and `conversion` makes bytes
-  of keys and values.
+- The data: `keyspace` reads and changes entries, `keyspace_walk` lists them, and `conversion` makes bytes of keys
+  and values.
 - `tracking` tells clients when a key that they cache has changed.
 """

@@ -47,31 +47,6 @@ _log = logging.getLogger("crdtcache")
 class Client(Recipient):
     """The state of one client. `out` has the replies that are not sent yet."""
 
-    __slots__ = (
-        "address",
-        "atomic",
-        "began_s",
-        "database",
-        "elsewhere",
-        "holds_replies",
-        "last",
-        "library",
-        "library_version",
-        "mute",
-        "name",
-        "null",
-        "pauses",
-        "queue",
-        "queued",
-        "server",
-        "special",
-        "spoiled",
-        "stranger",
-        "task",
-        "used_s",
-        "watched",
-    )
-
     def __init__(self, server: RedisServer[Client], number: int, address: str) -> None:
         super().__init__(number, server.keyspace, server.notified)
         self.server = server

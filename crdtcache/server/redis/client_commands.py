@@ -4,12 +4,10 @@ import time
 from typing import Final
 
 from crdtcache.server.redis.client import Client
-from crdtcache.server.redis.commands import command, container
+from crdtcache.server.redis.commands import command, container, integer
 from crdtcache.server.redis.connection_commands import checked_name
-from crdtcache.server.redis.protocol import OK, CommandError, bulk, number
-from crdtcache.server.redis.string_commands import integer
+from crdtcache.server.redis.protocol import OK, SYNTAX, CommandError, bulk, number
 
-_SYNTAX: Final = "ERR syntax error"
 _NO_CLIENT: Final = "ERR No such client"
 
 container("client", since="2.4.0")
@@ -106,7 +104,7 @@ def client_list(client: Client, args: list[bytes]) -> bytes:
             raise CommandError(f"ERR Unknown client type '{args[3].decode('utf-8', 'surrogateescape')}'")
         wanted = {each: other for each, other in wanted.items() if _kind(other) == kind}
     elif len(args) != 2:
-        raise CommandError(_SYNTAX)
+        raise CommandError(SYNTAX)
     return bulk(b"".join(map(_line, wanted.values())))
 
 
@@ -125,7 +123,7 @@ def client_kill(client: Client, args: list[bytes]) -> bytes:
         _kill(client, found)
         return OK
     if len(args) % 2:
-        raise CommandError(_SYNTAX)
+        raise CommandError(SYNTAX)
     found = everyone
     skips_caller = True
     for option, given in zip(args[2::2], args[3::2], strict=True):
@@ -159,7 +157,7 @@ def _matching(clients: list[Client], option: bytes, given: bytes) -> list[Client
             oldest = time.monotonic() - integer(given, "ERR maxage is not an integer or out of range")
             return [client for client in clients if client.began_s <= oldest]
         case _:
-            raise CommandError(_SYNTAX)
+            raise CommandError(SYNTAX)
 
 
 def _kill(client: Client, others: list[Client]) -> None:
@@ -181,7 +179,7 @@ def client_reply(client: Client, args: list[bytes]) -> bytes:
         case b"skip":
             client.mute = client.mute or 1
         case _:
-            raise CommandError(_SYNTAX)
+            raise CommandError(SYNTAX)
     client.update_special()
     return b"" if client.mute else OK
 
@@ -189,7 +187,7 @@ def client_reply(client: Client, args: list[bytes]) -> bytes:
 def _switch(_client: Client, args: list[bytes]) -> bytes:
     """Accepts ON and OFF without an effect."""
     if args[2].lower() not in (b"on", b"off"):
-        raise CommandError(_SYNTAX)
+        raise CommandError(SYNTAX)
     return OK
 
 

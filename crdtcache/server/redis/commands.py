@@ -1,4 +1,4 @@
-"""The table of commands: each module of this folder that ends in `_commands` adds its own.
+"""The table of commands, and readers of their arguments. Each module that ends in `_commands` adds its own.
 
     @command("getdel", 2, "write fast", keys=ONE_KEY, since="6.2.0")
     def getdel(client: Client, args: list[bytes]) -> bytes:
@@ -11,7 +11,8 @@ of the node is held. `client|id` is a subcommand.
 from collections.abc import Callable
 from typing import Any, Final
 
-from crdtcache.server.redis.protocol import CommandError, whole_number
+from crdtcache.core import glob
+from crdtcache.server.redis.protocol import NO_NUMBER, CommandError, whole_number
 
 type Run = Callable[[Any, list[bytes]], bytes]
 """A command's function: it takes the client and the command's arguments, and returns the encoded reply."""
@@ -19,6 +20,7 @@ type Keys = tuple[int, int, int]
 """Where a command's keys are among its arguments: the first index, the last one (-1: the end), and the step."""
 
 ONE_KEY: Final = (1, 1, 1)
+ALL_KEYS: Final = (1, -1, 1)
 
 
 class WrongArity(CommandError):
@@ -92,6 +94,22 @@ def find(args: list[bytes]) -> Command:
     if len(args) != found.arity and (found.arity > 0 or len(args) < -found.arity):
         raise WrongArity(f"ERR wrong number of arguments for '{found.name}' command")
     return found
+
+
+def integer(text: bytes, refusal: str = NO_NUMBER) -> int:
+    """The number in `text`. Raises `CommandError`."""
+    value = whole_number(text)
+    if value is None:
+        raise CommandError(refusal)
+    return value
+
+
+def matcher(pattern: bytes) -> Callable[[bytes], object]:
+    """As `core.glob.matcher`, for the pattern of a command such as KEYS. Raises `CommandError`."""
+    try:
+        return glob.matcher(pattern)
+    except ValueError as error:
+        raise CommandError(f"ERR {error}") from None
 
 
 def _text(part: bytes) -> str:

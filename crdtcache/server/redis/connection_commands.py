@@ -4,7 +4,7 @@ import hmac
 from typing import Final
 
 from crdtcache.server.redis.client import Client
-from crdtcache.server.redis.commands import command
+from crdtcache.server.redis.commands import command, integer
 from crdtcache.server.redis.conversion import DATABASES
 from crdtcache.server.redis.keyspace import LoadingError
 from crdtcache.server.redis.protocol import (
@@ -12,6 +12,7 @@ from crdtcache.server.redis.protocol import (
     LARGEST,
     NOTHING,
     OK,
+    SYNTAX,
     CommandError,
     array,
     bulk,
@@ -20,12 +21,10 @@ from crdtcache.server.redis.protocol import (
     number,
     table,
 )
-from crdtcache.server.redis.string_commands import integer
 
 VERSION: Final = "7.4.0"
 """The release of Redis that this port reports. Clients choose their features by it."""
 
-_SYNTAX: Final = "ERR syntax error"
 _TOO_MUCH: Final = error(f"ERR the command has run, but the replies of the transaction have more than {LARGEST} bytes")
 
 
@@ -80,7 +79,7 @@ def select(client: Client, args: list[bytes]) -> bytes:
 def auth(client: Client, args: list[bytes]) -> bytes:
     """Checks the password, and the user if one is given: "default"."""
     if len(args) > 3:
-        raise CommandError(_SYNTAX)
+        raise CommandError(SYNTAX)
     if len(args) == 2 and not client.server.password:
         raise CommandError(
             "ERR AUTH <password> called without any password configured for the default user. Are you sure your "

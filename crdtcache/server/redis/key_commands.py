@@ -12,13 +12,13 @@ from crdtcache.core.entry import Key
 from crdtcache.process.steps import await_
 from crdtcache.server.redis import keyspace_walk
 from crdtcache.server.redis.client import Client
-from crdtcache.server.redis.commands import ONE_KEY, command, container
+from crdtcache.server.redis.commands import ALL_KEYS, ONE_KEY, command, container, integer, matcher
 from crdtcache.server.redis.conversion import DATABASES, text_of
-from crdtcache.server.redis.glob import matcher
 from crdtcache.server.redis.protocol import (
     DISABLED,
     OK,
     ONE,
+    SYNTAX,
     ZERO,
     CommandError,
     array,
@@ -28,33 +28,30 @@ from crdtcache.server.redis.protocol import (
     simple,
     whole_number,
 )
-from crdtcache.server.redis.string_commands import integer
 
-_SYNTAX: Final = "ERR syntax error"
 _NO_KEY: Final = "ERR no such key"
 _MOST: Final = (1 << 63) - 1
 _CURSOR: Final = re.compile(rb"[+-]?[0-9]{1,99}|")
 _STEP: Final = 100  # keys that FLUSHDB deletes in one turn of the lock, which takes about 2 ms
-_LAST = (1, -1, 1)
 _TWO_KEYS = (1, 2, 1)
 
 
-@command("del", -2, "write", _LAST)
+@command("del", -2, "write", ALL_KEYS)
 def delete(client: Client, args: list[bytes]) -> bytes:
     """Deletes keys on every node, and returns how many were here."""
     return number(sum([client.keyspace.delete(name) for name in args[1:]]))
 
 
-command("unlink", -2, "write fast", _LAST, since="4.0.0")(delete)
+command("unlink", -2, "write fast", ALL_KEYS, since="4.0.0")(delete)
 
 
-@command("exists", -2, "readonly fast", _LAST)
+@command("exists", -2, "readonly fast", ALL_KEYS)
 def exists(client: Client, args: list[bytes]) -> bytes:
     """Returns how many of the keys are here."""
     return number(sum([name in client.keyspace for name in client.server.lua.in_time(args[1:])]))
 
 
-@command("touch", -2, "readonly fast", _LAST, since="3.2.1")
+@command("touch", -2, "readonly fast", ALL_KEYS, since="3.2.1")
 def touch(client: Client, args: list[bytes]) -> bytes:
     """Counts as a use of the keys, and returns how many are here."""
     return number(sum([client.keyspace.find(name) is not None for name in client.server.lua.in_time(args[1:])]))
@@ -113,7 +110,7 @@ def copy(client: Client, args: list[bytes]) -> bytes:
             at += 1
             database = _database(options[at])
         else:
-            raise CommandError(_SYNTAX)
+            raise CommandError(SYNTAX)
         at += 1
     return ONE if _copied(client, source, target, database, replace=replace) else ZERO
 
@@ -149,13 +146,13 @@ def _copied(client: Client, source: bytes, target: bytes, database: int, *, repl
 # ---- expiry ---------------------------------------------------------------------------------------------------------
 
 
-def _expire(name: str, factor: int, *, absolute: bool) -> Callable[[Client, list[bytes]], bytes]:
+def _expire(factor: int, *, absolute: bool) -> Callable[[Client, list[bytes]], bytes]:
     def run(client: Client, args: list[bytes]) -> bytes:
         """Sets when a key expires, on conditions."""
         options = _conditions(args[3:])
         moment = integer(args[2]) * factor + (0 if absolute else client.keyspace.now_ms)
         if abs(integer(args[2]) * factor) > _MOST or moment > _MOST:
-            raise CommandError(f"ERR invalid expire time in '{name}' command")
+            raise CommandError(f"ERR invalid expire time in '{args[0].decode().lower()}' command")
         current = client.keyspace.expires(args[1])
         if current is None or not _allowed(options, current, moment):
             return ZERO
@@ -187,13 +184,10 @@ def _allowed(options: list[bytes], current: int, moment: int) -> bool:
     )
 
 
-for _name, _factor, _absolute, _since in (
-    ("expire", 1_000, False, "1.0.0"),
-    ("pexpire", 1, False, "2.6.0"),
-    ("expireat", 1_000, True, "1.2.0"),
-    ("pexpireat", 1, True, "2.6.0"),
-):
-    command(_name, -3, "write fast", ONE_KEY, since=_since)(_expire(_name, _factor, absolute=_absolute))
+command("expire", -3, "write fast", ONE_KEY)(_expire(1_000, absolute=False))
+command("pexpire", -3, "write fast", ONE_KEY, since="2.6.0")(_expire(1, absolute=False))
+command("expireat", -3, "write fast", ONE_KEY, since="1.2.0")(_expire(1_000, absolute=True))
+command("pexpireat", -3, "write fast", ONE_KEY, since="2.6.0")(_expire(1, absolute=True))
 
 
 def _remaining(factor: int, *, absolute: bool) -> Callable[[Client, list[bytes]], bytes]:
@@ -208,13 +202,10 @@ def _remaining(factor: int, *, absolute: bool) -> Callable[[Client, list[bytes]]
     return run
 
 
-for _name, _factor, _absolute, _since in (
-    ("ttl", 1_000, False, "1.0.0"),
-    ("pttl", 1, False, "2.6.0"),
-    ("expiretime", 1_000, True, "7.0.0"),
-    ("pexpiretime", 1, True, "7.0.0"),
-):
-    command(_name, 2, "readonly fast", ONE_KEY, since=_since)(_remaining(_factor, absolute=_absolute))
+command("ttl", 2, "readonly fast", ONE_KEY)(_remaining(1_000, absolute=False))
+command("pttl", 2, "readonly fast", ONE_KEY, since="2.6.0")(_remaining(1, absolute=False))
+command("expiretime", 2, "readonly fast", ONE_KEY, since="7.0.0")(_remaining(1_000, absolute=True))
+command("pexpiretime", 2, "readonly fast", ONE_KEY, since="7.0.0")(_remaining(1, absolute=True))
 
 
 @command("persist", 2, "write fast", ONE_KEY, since="2.2.0")
@@ -250,13 +241,13 @@ def scan(client: Client, args: list[bytes]) -> bytes:
             case b"count":
                 count = integer(given)
                 if count < 1:
-                    raise CommandError(_SYNTAX)
+                    raise CommandError(SYNTAX)
             case b"match":
                 matches = matcher(given)
             case b"type":
                 kind = given.lower()
             case _:
-                raise CommandError(_SYNTAX)
+                raise CommandError(SYNTAX)
     client.pauses = True  # let other clients run after this slow command
     following, names = keyspace_walk.scan(client.keyspace, cursor % (1 << 64), count)
     matching = filter(matches, client.server.lua.in_time(names))
@@ -317,7 +308,7 @@ async def _delete_in_steps(client: Client, keys: list[Key]) -> bytes:
 def check_flush_mode(options: list[bytes]) -> None:
     """Raises `CommandError` for other options than ASYNC or SYNC, which both have no effect."""
     if len(options) > 1 or (options and options[0].lower() not in (b"async", b"sync")):
-        raise CommandError(_SYNTAX)
+        raise CommandError(SYNTAX)
 
 
 # ---- one key --------------------------------------------------------------------------------------------------------
@@ -368,5 +359,5 @@ container("memory", since="4.0.0")
 def memory_usage(client: Client, args: list[bytes]) -> bytes:
     """Returns the memory that a key and its value take."""
     if len(args) > 3 and (len(args) != 5 or args[3].lower() != b"samples"):
-        raise CommandError(_SYNTAX)
+        raise CommandError(SYNTAX)
     return client.null if args[2] not in client.keyspace else number(client.keyspace.memory(args[2]))

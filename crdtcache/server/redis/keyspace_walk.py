@@ -35,8 +35,8 @@ def any_name(keyspace: Keyspace) -> bytes | None:
     keys = _candidates(keyspace)
     # Try ten random keys before listing all, since a key may have expired, have no Redis name, or be in another
     # database.
-    found = _names(keyspace, rng.sample(keys, min(len(keys), 10)))
-    found = [name for name in found if name in keyspace] or _names(keyspace, keys)
+    drawn = _each_name(keyspace, rng.sample(keys, min(len(keys), 10)))
+    found = [name for name in drawn if name in keyspace] or list(_each_name(keyspace, keys))
     return rng.choice(found) if found else None
 
 
@@ -45,15 +45,11 @@ def scan(keyspace: Keyspace, cursor: int, count: int) -> tuple[int, list[bytes]]
     keyspace.refuse_partial_list()
     cursor, keys = keyspace.cluster.scan(cursor, count, _PREFIXES.get(keyspace.database, ""))
     keyspace.refuse_partial_list()  # as in `names`
-    return cursor, [name for name in _names(keyspace, keys) if keyspace.remote.exists or name in keyspace]
+    return cursor, [name for name in _each_name(keyspace, keys) if keyspace.remote.exists or name in keyspace]
 
 
 def _candidates(keyspace: Keyspace) -> list[Key]:
     return keyspace.cluster.keys_in((_PREFIXES[keyspace.database],)) if keyspace.database else keyspace.cluster.keys()
-
-
-def _names(keyspace: Keyspace, keys: list[Key]) -> list[bytes]:
-    return list(_each_name(keyspace, keys))
 
 
 def _each_name(keyspace: Keyspace, keys: Iterable[Key]) -> Iterator[bytes]:

@@ -53,6 +53,8 @@ ZERO: Final = b":0\r\n"
 ONE: Final = b":1\r\n"
 DISABLED: Final = b"-ERR this node is refused by its peers, or has disabled its cache\r\n"
 LOADING: Final = "LOADING this node is being filled by its peers; try again"
+SYNTAX: Final = "ERR syntax error"
+NO_NUMBER: Final = "ERR value is not an integer or out of range"
 NOTHING: Final = {2: b"$-1\r\n", 3: b"_\r\n"}
 """The reply for a missing value, by version of the protocol."""
 

@@ -11,11 +11,10 @@ from functools import partial
 from typing import Final
 
 from crdtcache.server.redis.client import Client
-from crdtcache.server.redis.commands import WrongArity, command, container, find
+from crdtcache.server.redis.commands import WrongArity, command, container, find, integer
 from crdtcache.server.redis.key_commands import check_flush_mode
 from crdtcache.server.redis.lua import SOURCE_BYTES
 from crdtcache.server.redis.protocol import NOTHING, OK, ONE, ZERO, CommandError, array, error
-from crdtcache.server.redis.string_commands import integer
 
 _GROUPS: Final = ("string", "key")  # a script may call the commands of these groups
 _OTHERS: Final = ("echo", "info", "ping", "select", "time")  # the commands outside `_GROUPS` that a script may call too

@@ -1,5 +1,6 @@
 """The state that all Redis clients of one node share: the keys, the list of clients, and their subscriptions."""
 
+import itertools
 import secrets
 import threading
 import time
@@ -71,7 +72,7 @@ class RedisServer[C: Recipient]:
         self._events: deque[tuple[Key | None, str, Recipient | None]] = deque()
         self._all_changed = False  # a database was flushed, or changes were missed
         self.thread = 0  # the identifier of the network thread
-        self._last = 0
+        self._numbers = itertools.count(1)
 
     def is_loading(self) -> bool:
         """Whether clients have to wait, because the node is being filled."""
@@ -94,9 +95,9 @@ class RedisServer[C: Recipient]:
 
     def connect(self, make: Callable[[int], C]) -> C:
         """Create and register a client. `make` builds it from the next connection number."""
-        self._last += 1
         self.connections += 1
-        client = self.clients[self._last] = make(self._last)
+        client = make(next(self._numbers))
+        self.clients[client.number] = client
         return client
 
     def disconnect(self, client: Recipient) -> None:

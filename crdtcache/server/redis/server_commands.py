@@ -7,10 +7,9 @@ from typing import Final
 
 from crdtcache.server.redis import keyspace_walk
 from crdtcache.server.redis.client import Client
-from crdtcache.server.redis.commands import COMMANDS, SUBCOMMANDS, Command, command, container, find
+from crdtcache.server.redis.commands import COMMANDS, SUBCOMMANDS, Command, command, container, find, matcher
 from crdtcache.server.redis.connection_commands import VERSION
 from crdtcache.server.redis.conversion import DATABASES
-from crdtcache.server.redis.glob import matcher
 from crdtcache.server.redis.protocol import EMPTY, OK, CommandError, array, bulk, bulks, number, simple, table
 
 _SECTIONS: Final = ("server", "clients", "memory", "persistence", "stats", "replication", "cpu", "cluster", "keyspace")
@@ -48,12 +47,11 @@ def _facts(client: Client, section: str) -> dict[str, object]:
                 "uptime_in_days": up_s // 86_400,
             }
         case "clients":
-            tracked = len(server.readers.everyone)
             return {
                 "connected_clients": len(server.clients),
                 "maxclients": server.most_clients,
                 "blocked_clients": 0,
-                "tracking_clients": tracked,
+                "tracking_clients": len(server.readers.everyone),
             }
         case "memory":
             budget = keyspace.table.budget
@@ -85,14 +83,13 @@ def _facts(client: Client, section: str) -> dict[str, object]:
             return {"used_cpu_sys": f"{times.system:.6f}", "used_cpu_user": f"{times.user:.6f}"}
         case "cluster":
             return {"cluster_enabled": 0}
-        case "keyspace":
+        case _:  # "keyspace"
             # Only the node's total of expiring keys is known, so it is split among the databases by their sizes.
             sizes = keyspace_walk.sizes(keyspace)
             share = min(1, len(keyspace.table.expiring) / (sizes.total() or 1))
             return {
                 f"db{n}": f"keys={size},expires={round(size * share)},avg_ttl=0" for n, size in sorted(sizes.items())
             }
-    return {}
 
 
 @command("time", 1, "fast", since="2.6.0")
@@ -172,21 +169,21 @@ def _named(name: bytes) -> Command | None:
     return COMMANDS.get(name.lower()) or SUBCOMMANDS.get(name.lower())
 
 
-def _described(version: int, found: Command) -> bytes:
-    flags = [flag.encode() for flag in found.flags if flag not in ("container", "lua")]
-    read = [b"@write"] if "write" in found.flags else [b"@read"] if found.reads else []
-    categories = [*read, b"@fast" if "fast" in found.flags else b"@slow"]
+def _described(found: Command) -> bytes:
+    flags = [flag for flag in found.flags if flag not in ("container", "lua")]
+    read = ["@write"] if "write" in found.flags else ["@read"] if found.reads else []
+    categories = [*read, "@fast" if "fast" in found.flags else "@slow"]
     subcommands = [other for name, other in SUBCOMMANDS.items() if name.startswith(found.name.encode() + b"|")]
     return array(
         [
             bulk(found.name.encode()),
             number(found.arity),
-            array([simple(flag.decode()) for flag in flags]),
+            array([simple(flag) for flag in flags]),
             *map(number, found.keys),
-            array([simple(category.decode()) for category in categories]),
+            array([simple(category) for category in categories]),
             EMPTY,
             EMPTY,
-            array([_described(version, each) for each in subcommands]),
+            array([_described(each) for each in subcommands]),
         ]
     )
 
@@ -196,7 +193,7 @@ def command_(client: Client, args: list[bytes]) -> bytes:
     """Describes the commands."""
     if len(args) > 1:
         return client.answer(args)
-    return array([_described(client.version, found) for found in _all()])
+    return array([_described(found) for found in _all()])
 
 
 @command("command|count", 2, since="2.8.13")
@@ -217,7 +214,7 @@ def command_info(client: Client, args: list[bytes]) -> bytes:
     if len(args) == 2:
         return command_(client, args[:1])
     found = [_named(name) for name in args[2:]]
-    return array([client.null if each is None else _described(client.version, each) for each in found])
+    return array([client.null if each is None else _described(each) for each in found])
 
 
 @command("command|docs", -2, since="7.0.0")

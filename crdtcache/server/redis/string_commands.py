@@ -7,24 +7,13 @@ from typing import Final, NamedTuple
 import trio
 
 from crdtcache.server.redis.client import Client
-from crdtcache.server.redis.commands import ONE_KEY, command
-from crdtcache.server.redis.protocol import LARGEST, OK, ONE, ZERO, CommandError, array, bulk, number, whole_number
+from crdtcache.server.redis.commands import ALL_KEYS, ONE_KEY, command, integer
+from crdtcache.server.redis.protocol import LARGEST, OK, ONE, SYNTAX, ZERO, CommandError, array, bulk, number
 
-_SYNTAX: Final = "ERR syntax error"
-_NO_NUMBER: Final = "ERR value is not an integer or out of range"
 _OVERFLOW: Final = "ERR increment or decrement would overflow"
 _MOST: Final = (1 << 63) - 1
 _DECIMAL: Final = re.compile(rb"[+-]?(\d{1,3000}(\.\d{0,3000})?|\.\d{1,3000})(e[+-]?\d{1,3})?", re.IGNORECASE)
-_LAST = (1, -1, 1)
 _PAIRS = (1, -1, 2)
-
-
-def integer(text: bytes, refusal: str = _NO_NUMBER) -> int:
-    """The number in `text`. Raises `CommandError`."""
-    value = whole_number(text)
-    if value is None:
-        raise CommandError(refusal)
-    return value
 
 
 def moment_of(text: bytes, unit: bytes, now_ms: int, name: str) -> int:
@@ -45,14 +34,14 @@ class _SetFlags(NamedTuple):
     time: bytes
 
 
+_UNITS: Final = (b"ex", b"px", b"exat", b"pxat")
 _CONFLICTS: Final = {
     b"nx": (b"xx",),
     b"xx": (b"nx",),
     b"get": (),
-    b"keepttl": (b"ex", b"px", b"exat", b"pxat"),
-    b"persist": (b"ex", b"px", b"exat", b"pxat"),
+    b"keepttl": _UNITS,
+    b"persist": _UNITS,
 }
-_UNITS: Final = (b"ex", b"px", b"exat", b"pxat")
 
 
 def _options(args: list[bytes], allowed: tuple[bytes, ...]) -> _SetFlags:
@@ -72,7 +61,7 @@ def _options(args: list[bytes], allowed: tuple[bytes, ...]) -> _SetFlags:
             at += 1
             unit, time = option, args[at]
         else:
-            raise CommandError(_SYNTAX)
+            raise CommandError(SYNTAX)
         at += 1
     return _SetFlags(tuple(flags), unit, time)
 
@@ -227,7 +216,7 @@ def getex(client: Client, args: list[bytes]) -> bytes:
     return value
 
 
-@command("mget", -2, "readonly fast", _LAST)
+@command("mget", -2, "readonly fast", ALL_KEYS)
 def mget(client: Client, args: list[bytes]) -> bytes:
     """Returns the values of several keys."""
     replies, size = [], 0

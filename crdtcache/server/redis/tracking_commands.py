@@ -1,15 +1,11 @@
 """Commands by which a client asks for notifications: CLIENT TRACKING, and subscriptions to keyspace events."""
 
-from typing import Any, Final
+from typing import Any
 
 from crdtcache.server.redis.client import Client
-from crdtcache.server.redis.commands import command
-from crdtcache.server.redis.glob import matcher
-from crdtcache.server.redis.protocol import OK, CommandError, bulk, bulks, number, push, table
-from crdtcache.server.redis.string_commands import integer
+from crdtcache.server.redis.commands import command, integer, matcher
+from crdtcache.server.redis.protocol import OK, SYNTAX, CommandError, bulk, bulks, number, push, table
 from crdtcache.server.redis.tracking import Tracking
-
-_SYNTAX: Final = "ERR syntax error"
 
 
 @command("client|tracking", -3, since="6.0.0")
@@ -36,7 +32,7 @@ def client_tracking(client: Client, args: list[bytes]) -> bytes:
         elif option == b"noloop":
             noloop = True
         else:
-            raise CommandError(_SYNTAX)
+            raise CommandError(SYNTAX)
         at += 1
     if switch == b"off":
         client.server.readers.everyone.pop(client, None)
@@ -44,7 +40,7 @@ def client_tracking(client: Client, args: list[bytes]) -> bytes:
         client.update_special()
         return OK
     if switch != b"on":
-        raise CommandError(_SYNTAX)
+        raise CommandError(SYNTAX)
     _check_modes(client.tracking, modes, prefixes)
     former = client.tracking.prefixes if client.tracking is not None else []
     _check_prefixes(former, prefixes)
@@ -97,7 +93,7 @@ def client_caching(client: Client, args: list[bytes]) -> bytes:
         )
     choice = args[2].lower()
     if choice not in (b"yes", b"no"):
-        raise CommandError(_SYNTAX)
+        raise CommandError(SYNTAX)
     if (choice == b"yes") != (mode == "optin"):
         needed = "OPTIN" if choice == b"yes" else "OPTOUT"
         word = choice.decode().upper()

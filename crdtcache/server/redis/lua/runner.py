@@ -161,8 +161,11 @@ class LuaRunner:
             if self.is_overdue():
                 raise TimeoutError
             try:
-                if not (unsent and (unsent := unsent[os.write(number, unsent) :])):
-                    self._messages.feed(_not_ended(os.read(number, 65_536)))
+                if unsent and (unsent := unsent[os.write(number, unsent) :]):
+                    continue
+                if not (data := os.read(number, 65_536)):
+                    raise ConnectionResetError
+                self._messages.feed(data)
             except BlockingIOError:
                 silent_s += _STEP_S
                 self._spent_s += _STEP_S
@@ -206,12 +209,6 @@ class LuaRunner:
             # In a forked process, `poll` marks the child as ended, so `Popen` does not warn that it is still running.
             self._process.poll()
         self._process, self._socket, self._ready = None, None, False
-
-
-def _not_ended(data: bytes) -> bytes:
-    if not data:
-        raise ConnectionResetError
-    return data
 
 
 def _python() -> str:
