@@ -30,7 +30,7 @@ from crdtcache.demo.measurements import Downtime, Latencies
 from crdtcache.demo.processes import ChildGone, ChildProcess, Crew
 from crdtcache.demo.scenario import SHARES, Geography, step_timeout
 from crdtcache.demo.traffic import BACKLOG_S, LINK_BITS, MAXSIZE, PAGES, POOLS, SESSIONS, plan_writes
-from crdtcache.demo.verdict import Arrivals, Facts, Ledger, stamp_ms
+from crdtcache.demo.verdict import Arrivals, Facts, Ledger, LedgerOp, stamp_ms
 from crdtcache.testing.proxy import Relay
 
 _LOOK = 0.05  # seconds between two looks at what a phase waits for
@@ -117,7 +117,7 @@ class Conductor:
 
     async def _heal(self, _seconds: float) -> None:
         self.facts.ledger.cut_ms = None
-        target = self.facts.ledger.target(self._names)
+        target = self.facts.ledger.owed(self._names)
         self.facts.owed_at_heal = len(target)
         self._relay.heal()
         healed = time.monotonic()
@@ -141,7 +141,7 @@ class Conductor:
     async def _back(self, _seconds: float) -> None:
         victim = self.facts.victim
         began = time.monotonic()
-        target = self.facts.ledger.target(name for name in self._names if name != victim)
+        target = self.facts.ledger.owed(name for name in self._names if name != victim)
         self.facts.ledger.forget_own(victim)
         self.facts.rejoined_keys = sum(kind == "set" for _, kind in target.values())
         self._board.tell(f"{victim} is launched again, empty")
@@ -153,7 +153,7 @@ class Conductor:
         await self._ask(victim, "work")
 
     async def _quiet(self, seconds: float) -> None:
-        stopped = max(answer["at"] for answer in await self._all("pause"))
+        stopped = max(answer["at"] for answer in (await self._all("pause")).values())
         equal, _ = await self._agree("report")
         if equal:
             self.facts.settled_s = time.monotonic() - stopped
@@ -186,7 +186,7 @@ class Conductor:
         self._board.tell(f"{region} has its full speed again")
 
     async def _fill(self, seconds: float) -> None:
-        """The phase "fill": write new pages until every process has had to forget keys, then keep writing slowly."""
+        """Write new pages until every process has had to forget keys, then keep writing slowly."""
         names, began = self._names, time.monotonic()
         await self._each(names, lambda name: self._ask(name, "crawler.log_in", writes=name == names[0]))
         await self._all("crawl", rate=PAGES / seconds / len(names))
@@ -200,8 +200,8 @@ class Conductor:
         await self._all("pause")
         await self._all("crawl", rate=_SLOW_CRAWL / len(names))
         self.facts.filled = self.counts()
-        evicted, forgotten = (sum(each[n] for each in self.facts.filled.values()) for n in ("evicted", "forgotten"))
-        self._board.tell(f"the processes have evicted {evicted} values, and forgotten {forgotten} keys")
+        totals = self.totals()
+        self._board.tell("the processes have evicted {evicted} values, and forgotten {forgotten} keys".format(**totals))
 
     async def _deploy(self, seconds: float) -> None:
         began, regions = time.monotonic(), self._world.regions
@@ -225,7 +225,7 @@ class Conductor:
         """Ask all services until their digests are equal. Returns whether they are, and the last answers."""
         end = time.monotonic() + self._step_timeout
         while True:
-            answers = dict(zip(self._names, await self._all(ask), strict=True))
+            answers = await self._all(ask)
             equal = len({each["digest"] for each in answers.values()}) == 1
             if equal or time.monotonic() > end:
                 return equal, answers
@@ -253,14 +253,10 @@ class Conductor:
 
     async def _perform(self, names: list[str], steps: list[tuple[str, str]], seconds: float) -> None:
         """Let `names` take turns in doing `steps` within `seconds`."""
+        shares = {name: steps[index :: len(names)] for index, name in enumerate(names)}
+        await self._each(names, lambda name: self._ask(name, "perform", steps=shares[name], seconds=seconds))
 
-        async def one(name: str) -> None:
-            mine = steps[names.index(name) :: len(names)]
-            await self._ask(name, "perform", steps=mine, seconds=seconds)
-
-        await self._each(names, one)
-
-    async def _reach(self, name: str, target: dict[str, tuple[str, str]]) -> bool:
+    async def _reach(self, name: str, target: dict[str, LedgerOp]) -> bool:
         """Wait until the service `name` has all writes in `target`. False on a timeout."""
         end = time.monotonic() + self._step_timeout
         while time.monotonic() < end:
@@ -277,17 +273,16 @@ class Conductor:
         within = self._step_timeout + fields.get("seconds", 0.0)
         return await self._crew.children[name].ask(do, within=within, **fields)
 
-    async def _all(self, do: str, **fields: Any) -> list[dict[str, Any]]:
-        """Ask every service at once; the answers in the order of the services."""
-        answers: dict[str, dict[str, Any]] = {}
+    async def _all(self, do: str, **fields: Any) -> dict[str, dict[str, Any]]:
+        """Ask every service at once. Returns the answers by name."""
+        answers: dict[str, dict[str, Any]] = {name: {} for name in self._names}
 
         async def one(name: str) -> None:
             answers[name] = await self._ask(name, do, **fields)
-            if "wrote" in answers[name]:
-                self._heard(self._crew.children[name], answers[name])
+            self._heard(self._crew.children[name], answers[name])
 
         await self._each(self._names, one)
-        return [answers[name] for name in self._names]
+        return answers
 
     async def _each(self, names: Iterable[str], step: Callable[[str], Awaitable[object]]) -> None:
         async with trio.open_nursery() as nursery:
@@ -300,7 +295,7 @@ class Conductor:
     # -- reports and news
 
     def _heard(self, child: ChildProcess, fields: dict[str, Any]) -> None:
-        if "counts" not in fields:  # an answer that came too late
+        if "counts" not in fields:  # it is no report
             return
         name = child.name
         self._reports[child] = fields
@@ -311,7 +306,7 @@ class Conductor:
         ledger.wrote(name, fields["wrote"])
         ledger.saw(fields["saw"])
         self.facts.resurrections += [f"{name}: {text}" for text in fields["resurrections"]]
-        self.facts.overwritten = sum(each["overwritten"] for each in self.counts().values())
+        self.facts.overwritten = self.totals()["overwritten"]
         for source, sent, ms in fields["samples"]:
             self.latencies.add(source, name, sent, ms)
         if ledger.cut_ms is not None:
@@ -332,11 +327,18 @@ class Conductor:
             sums[child.name].update(report["counts"])
         return sums
 
+    def totals(self) -> Counter[str]:
+        """The counts of all services together. Unlike a sum by `+`, it keeps those that are 0."""
+        totals: Counter[str] = Counter()
+        for counts in self.counts().values():
+            totals.update(counts)
+        return totals
+
     async def _summarize(self) -> None:
         """Tell the traffic now and then, until the requests have ended."""
         while True:
             await trio.sleep(_SUMMARY_EVERY)
-            total = sum(self.counts().values(), Counter[str]())
+            total = self.totals()
             if total["requests"] and self.facts.settled_s is None:
                 digests = [report["digest"] for child, report in self._reports.items() if not child.ended.is_set()]
                 self._board.tell_traffic(total, digests)

@@ -16,6 +16,7 @@ import subprocess
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -141,25 +142,19 @@ class ChildProcess:
         return "\n".join(f"  {self.name}: {line}" for line in self.log.read_text(errors="replace").splitlines()[-12:])
 
 
+@dataclass
 class Crew:
     """All children. Calls `heard(child, fields)` for each report and `died(child)` if one ends unexpectedly."""
 
-    def __init__(
-        self,
-        nursery: trio.Nursery,
-        logs: Path,
-        heard: Callable[[ChildProcess, dict[str, Any]], None],
-        died: Callable[[ChildProcess], None],
-    ) -> None:
-        self.children: dict[str, ChildProcess] = {}
-        self._nursery = nursery
-        self._logs = logs
-        self._heard = heard
-        self._died = died
+    nursery: trio.Nursery
+    logs: Path
+    heard: Callable[[ChildProcess, dict[str, Any]], None]
+    died: Callable[[ChildProcess], None]
+    children: dict[str, ChildProcess] = field(default_factory=dict)
 
     async def launch(self, name: str, module: str) -> ChildProcess:
         """Start `module`.main() in a process called `name` (the previous one of that name must have ended)."""
-        log = self._logs / f"{name}.log"
+        log = self.logs / f"{name}.log"
         # -P: the bootstrap, too, must not import a json.py from the current directory.
         command = [sys.executable, "-P", "-c", _BOOTSTRAP, json.dumps(sys.path), module]
         with log.open("ab") as errors:
@@ -168,7 +163,7 @@ class Crew:
             )
         child = ChildProcess(name, process, log)
         self.children[name] = child
-        self._nursery.start_soon(self._listen, child)
+        self.nursery.start_soon(self._listen, child)
         return child
 
     async def kill(self, name: str) -> None:
@@ -211,9 +206,9 @@ class Crew:
                 async for chunk in child.process.stdout:
                     for fields in whole_lines(buffer, bytes(chunk)):
                         if not child.hear(fields):
-                            self._heard(child, fields)
+                            self.heard(child, fields)
                 await child.process.wait()
         finally:
             child.hang_up()
         if not child.expected_to_end:
-            self._died(child)
+            self.died(child)

@@ -11,7 +11,6 @@ import shutil
 import signal
 import sys
 import tempfile
-from collections import Counter
 from pathlib import Path
 from typing import Any
 
@@ -98,7 +97,7 @@ def document(world: Geography, conductor: Conductor, board: Board, checks: list[
     return {
         "ok": all(check.ok for check in checks),
         "checks": {check.name: {"ok": check.ok, "text": check.text, **check.figures} for check in checks},
-        "traffic": sum(counts.values(), Counter[str]()),
+        "traffic": conductor.totals(),
         "write_to_visible_ms": [each._asdict() for each in conductor.latencies.table()],
         "services": [{"name": name, "region": region, **counts[name]} for name, region in world.services.items()],
         "news": board.news,

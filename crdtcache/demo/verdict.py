@@ -76,13 +76,10 @@ class Ledger:
             key, op = _parse(row)
             _raise(self.own[node], key, op)
             if self.cut_ms is not None and stamp_ms(op.version) > self.cut_ms:
-                self._meanwhile(node, key, op)
-
-    def _meanwhile(self, node: str, key: str, op: LedgerOp) -> None:
-        if op.kind == "set":
-            self.sides[key].add(self.side_of(node))
-        else:
-            self.cut_deletes.add(key)
+                if op.kind == "set":
+                    self.sides[key].add(self.side_of(node))
+                else:
+                    self.cut_deletes.add(key)
 
     def forget_own(self, node: str) -> None:
         """`node` was killed: its writes that no other process has seen are gone, and that is allowed."""
@@ -103,12 +100,8 @@ class Ledger:
                 _raise(owed, key, op)
         return owed
 
-    def target(self, alive: Iterable[str]) -> dict[str, tuple[str, str]]:
-        """What a process must have to count as caught up: the version and kind of each key's latest operation."""
-        return {key: (op.version, op.kind) for key, op in self.owed(alive).items()}
-
-    def superseded(self, target: Mapping[str, tuple[str, str]]) -> list[str]:
-        """The keys that were written or deleted again after the snapshot `target` was taken."""
+    def superseded(self, target: Mapping[str, LedgerOp]) -> list[str]:
+        """The keys that were written or deleted again after `target`, a result of `owed`, was taken."""
         return [key for key, (version, _) in target.items() if key in self.left and self.left[key].version > version]
 
     def conflicts(self) -> list[str]:
@@ -155,10 +148,7 @@ class Witness:
         self.overwritten = 0
         self._is_result = is_result
         self._now_ns = now_ns
-        self._wrote: list[list[object]] = []
-        self._saw: list[list[object]] = []
-        self._samples: list[list[object]] = []
-        self._resurrections: list[str] = []
+        self._news: dict[str, list[object]] = {"wrote": [], "saw": [], "samples": [], "resurrections": []}
 
     def __call__(self, event: Event) -> None:
         """The handler of "set", "deleted" and "overwritten"."""
@@ -172,22 +162,17 @@ class Witness:
         if event.kind == "deleted":
             self.gone[key] = max(version, self.gone.get(key, ""))
         elif version < self.gone.get(key, ""):
-            self._resurrections.append(f"{key} at {version}, deleted at {self.gone[key]}")
+            self._news["resurrections"].append(f"{key} at {version}, deleted at {self.gone[key]}")
         if event.remote and event.kind == "set" and key.startswith(PROBE):
             written_ns = cast("int", event.value)
-            self._samples.append([key.split(":")[1], written_ns / 1e9, (now - written_ns) / 1e6])
+            self._news["samples"].append([key.split(":")[1], written_ns / 1e9, (now - written_ns) / 1e6])
         if not self._is_result(key):
-            (self._saw if event.remote else self._wrote).append([key, event.kind, version])
+            self._news["saw" if event.remote else "wrote"].append([key, event.kind, version])
 
     def take(self) -> dict[str, Any]:
         """The events since the last call."""
-        taken = {
-            "wrote": self._wrote,
-            "saw": self._saw,
-            "samples": self._samples,
-            "resurrections": self._resurrections,
-        }
-        self._wrote, self._saw, self._samples, self._resurrections = [], [], [], []
+        taken = self._news
+        self._news = {name: [] for name in taken}
         return taken
 
 
@@ -226,9 +211,7 @@ class Facts:
     finals: dict[str, dict[str, str]] = field(default_factory=dict)  # node -> key -> visible version
     digests: dict[str, str] = field(default_factory=dict)
     arrivals: dict[str, Arrivals] = field(default_factory=dict)  # by node behind the slow link
-    filled: Mapping[str, Mapping[str, int]] = field(
-        default_factory=dict
-    )  # node -> its counts when the cache was overfull
+    filled: Mapping[str, Mapping[str, int]] = field(default_factory=dict)  # node -> its counts in an overfull cache
     # Each node's counts after the deploy, summed over its old and its new process.
     deployed: Mapping[str, Mapping[str, int]] = field(default_factory=dict)
 
@@ -256,7 +239,7 @@ def _cut(facts: Facts) -> Finding:
 
 
 def _converged(facts: Facts) -> Finding:
-    slowest = _slowest(facts.converged_s, facts.nodes)
+    slowest = _slowest([facts.converged_s.get(node) for node in facts.nodes])
     ok = slowest is not None and facts.owed_at_heal > 0
     text = f"all {facts.owed_at_heal} keys of both sides right in every process: {_after(slowest, 'the heal')}"
     return Finding("converge", ok, text, {"seconds": slowest, "keys": facts.owed_at_heal})
@@ -317,9 +300,8 @@ def _digests(facts: Facts) -> Finding:
 
 
 def _slow_link(facts: Facts) -> Finding:
-    nodes = list(facts.arrivals)
-    logouts = _slowest({node: each.logouts_s for node, each in facts.arrivals.items()}, nodes)
-    images = _slowest({node: each.images_s for node, each in facts.arrivals.items()}, nodes)
+    logouts = _slowest([each.logouts_s for each in facts.arrivals.values()])
+    images = _slowest([each.images_s for each in facts.arrivals.values()])
     overtaken = min((each.overtaken for each in facts.arrivals.values()), default=0)
     prompt = logouts is not None and overtaken > 0
     deletes = f"deletes stayed prompt: {logouts:.2f} s, ahead of {overtaken} values" if prompt else "deletes were late"
@@ -368,15 +350,10 @@ def _complete(facts: Facts) -> bool:
     return bool(facts.nodes) and set(facts.finals) == set(facts.digests) == set(facts.nodes)
 
 
-def _slowest(seconds: Mapping[str, float | None], nodes: list[str]) -> float | None:
-    """The greatest of `seconds`; None if a node is missing or never got there."""
-    slowest = 0.0
-    for node in nodes:
-        taken = seconds.get(node)
-        if taken is None:
-            return None
-        slowest = max(slowest, taken)
-    return slowest if nodes else None
+def _slowest(seconds: Sequence[float | None]) -> float | None:
+    """The greatest of `seconds`; None if there are none, or if a node never got there."""
+    known = [each for each in seconds if each is not None]
+    return max(known, default=None) if len(known) == len(seconds) else None
 
 
 def _after(seconds: float | None, event: str) -> str:

@@ -69,6 +69,7 @@ def test_a_short_run_holds(tmp_path):
     assert document["traffic"]["hits"] > 0
     assert document["traffic"]["shared"] > 0
     assert document["traffic"]["saved_us"] > 0
+    assert document["traffic"]["session_misses"] == 0
     assert "cut off: 0 connections" not in done.stderr
     assert len(document["write_to_visible_ms"]) == 9
     for row in document["write_to_visible_ms"]:

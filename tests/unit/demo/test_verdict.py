@@ -216,7 +216,7 @@ def test_a_write_after_a_delete_is_owed_and_a_delete_after_a_write_too():
 
 
 def test_the_target_of_convergence_is_the_greatest_operation_of_each_key():
-    assert story().ledger.target(NODES) == {
+    assert story().ledger.owed(NODES) == {
         "kept": (version(1_000, "eu-1"), "set"),
         "both": (WINNER, "set"),
         "gone": (version(2_200, "eu-1"), "deleted"),
@@ -225,7 +225,7 @@ def test_the_target_of_convergence_is_the_greatest_operation_of_each_key():
 
 def test_what_was_written_or_deleted_again_need_not_be_waited_for():
     facts = story()
-    target = facts.ledger.target(NODES)
+    target = facts.ledger.owed(NODES)
     assert facts.ledger.superseded(target) == []
     facts.ledger.saw([["kept", "deleted", version(4_000, "ap-1")]])
     assert facts.ledger.superseded(target) == ["kept"]
