@@ -71,7 +71,7 @@ class Relay:
         self._throttled: Callable[[str, str], bool] = _nobody
         self._bits_per_second = 0.0
         self._busy_until: dict[tuple[str, str], float] = {}  # when each bottleneck is free again, by trio's clock
-        self._connections: list[_RelayedConnection] = []
+        self._connections: dict[trio.CancelScope, tuple[str, str]] = {}  # the source and target of each
 
     async def listen(self, nursery: trio.Nursery) -> dict[str, int]:
         """Open a port for each node and serve it in `nursery`; returns name -> port."""
@@ -88,9 +88,9 @@ class Relay:
         Returns the number of connections that are reset.
         """
         self._cut = between
-        hit = [each for each in self._connections if between(each.source, each.target)]
-        for each in hit:
-            each.scope.cancel()
+        hit = [scope for scope, ends in self._connections.items() if between(*ends)]
+        for scope in hit:
+            scope.cancel()
         return len(hit)
 
     def throttle(self, between: Callable[[str, str], bool], bits_per_second: float) -> None:
@@ -122,17 +122,20 @@ class Relay:
             if address is None or self._cut(source, target):
                 return
             far = await trio.open_tcp_stream(*address)
-            if self._cut(source, target):  # the link was cut while this connection was being opened
-                reset(far)
-                return
-            connection = _RelayedConnection(source, target, near, far)
-            self._connections.append(connection)
+            scope = trio.CancelScope()
+            self._connections[scope] = source, target
             try:
-                await connection.run(handshake, self._arrival)
+                if self._cut(source, target):  # the link was cut while this connection was being opened
+                    return
+                with scope:
+                    await far.send_all(handshake)
+                    async with trio.open_nursery() as nursery:
+                        nursery.start_soon(_carry, near, far, partial(self._arrival, source, target))
+                        nursery.start_soon(_carry, far, near, partial(self._arrival, target, source))
             finally:
-                self._connections.remove(connection)
+                del self._connections[scope]
                 reset(far)
-        except _GONE:
+        except* _GONE:
             pass  # a peer that went away, or a service that does not listen yet: the dialler gets the reset below
         finally:
             reset(near)
@@ -142,45 +145,25 @@ def _nobody(source: str, target: str) -> bool:  # noqa: ARG001 - as `cut` asks
     return False
 
 
-class _RelayedConnection:
-    """One relayed connection: the caller's stream, the target's stream, and the delayed bytes between them."""
+async def _take(stream: trio.SocketStream, send: _Queue, arrival: _Arrival) -> None:
+    chunk = b"more"
+    with send:
+        while chunk:
+            chunk = bytes(await stream.receive_some())
+            await send.send((arrival(len(chunk)), chunk))
 
-    def __init__(self, source: str, target: str, near: trio.SocketStream, far: trio.SocketStream) -> None:
-        self.source = source
-        self.target = target
-        self.scope = trio.CancelScope()
-        self._near = near
-        self._far = far
 
-    async def run(self, handshake: bytes, arrival: Callable[[str, str, int], float]) -> None:
-        """Carry bytes both ways until both ends are done, one fails, or `scope` is cancelled."""
-        try:
-            with self.scope:
-                await self._far.send_all(handshake)
-                async with trio.open_nursery() as nursery:
-                    there, back = partial(arrival, self.source, self.target), partial(arrival, self.target, self.source)
-                    nursery.start_soon(self._carry, self._near, self._far, there)
-                    nursery.start_soon(self._carry, self._far, self._near, back)
-        except* _GONE:
-            pass  # one end has gone, and `Relay._serve` resets both streams
-
-    async def _carry(self, source: trio.SocketStream, target: trio.SocketStream, arrival: _Arrival) -> None:
-        send, receive = trio.open_memory_channel[tuple[float, bytes]](_QUEUE)
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._take, source, send, arrival)
-            async for due, chunk in receive:
-                await trio.sleep_until(due)
-                if chunk:
-                    await target.send_all(chunk)
-                else:
-                    await target.send_eof()
-
-    async def _take(self, source: trio.SocketStream, send: _Queue, arrival: _Arrival) -> None:
-        chunk = b"more"
-        with send:
-            while chunk:
-                chunk = bytes(await source.receive_some())
-                await send.send((arrival(len(chunk)), chunk))
+async def _carry(source: trio.SocketStream, target: trio.SocketStream, arrival: _Arrival) -> None:
+    """Pass the bytes of one direction on when they are due, and at last its end."""
+    send, receive = trio.open_memory_channel[tuple[float, bytes]](_QUEUE)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(_take, source, send, arrival)
+        async for due, chunk in receive:
+            await trio.sleep_until(due)
+            if chunk:
+                await target.send_all(chunk)
+            else:
+                await target.send_eof()
 
 
 async def _read_handshake(stream: trio.SocketStream) -> bytes:
