@@ -23,12 +23,8 @@ class PrivatePart:
         """Whether `owner` has this part, as it always has in a known version. If not, warn once."""
         if hasattr(owner, self.name):
             return True
-        self.report_missing()
-        return False
-
-    def report_missing(self) -> None:
-        """Warn once that this part is missing."""
         _warn_once(self)
+        return False
 
 
 @functools.cache

@@ -95,7 +95,8 @@ def _out_of_reach(region: str, peers: list[Peer]) -> str:
         return "no peer is connected"
     if away := _count_away(peers):
         return f"{away} not connected"
-    return _cut_off(region, peers)
+    regions = unreachable_regions(region, peers)
+    return f"no node in {' or '.join(regions)} can be reached" if regions else ""
 
 
 def _count_away(peers: list[Peer]) -> int:
@@ -116,12 +117,6 @@ def writer_text(origin: int, own: int, peers: list[Peer], own_name: str = "this 
         if is_lent_by(origin, lender):
             return f"a follower of {known[lender]}"
     return f"a follower, or a node that is gone ({origin:016x})"
-
-
-def _cut_off(own: str, peers: list[Peer]) -> str:
-    """A phrase that names the other regions in which all peers are down; "" if there is no such region."""
-    names = unreachable_regions(own, peers)
-    return f"no node in {' or '.join(names)} can be reached" if names else ""
 
 
 def _without_result(

@@ -58,11 +58,6 @@ class SetupConditions:
                 *self._of_held_folder(replica),
             ]
 
-    def _setting(self, name: str, value: object) -> str:
-        """A setting with its source, as in "listen=127.0.0.1:7000 from CRDTCACHE_LISTEN"."""
-        source = self._roles.settings.setup.sources.get(name)
-        return f"{name}={value} from {source}" if source else f"{name}={value}"
-
     def _of_own_seeds(self, replica: Replica) -> Iterator[Condition]:
         hosts = list(dict.fromkeys(seed.host for seed in self._seeds if not seed.loopback))
         if len(hosts) < 2:
@@ -102,8 +97,10 @@ class SetupConditions:
         for address, contact in seeds.items():
             is_closed = contact.port_closed and contact.first_failure_ns < since_ns and not contact.origin
             if is_closed and address.endswith(f":{listen.port}") and not is_localhost(address):
+                source = self._roles.settings.setup.sources.get("listen")
+                setting = f"listen={listen} from {source}" if source else f"listen={listen}"
                 text = (
-                    f"this node listens only on loopback, because of {self._setting('listen', listen)}, so no other "
+                    f"this node listens only on loopback, because of {setting}, so no other "
                     "host can call it: remove that setting, or give it an address that the others reach"
                 )
                 yield Condition("loopback", "", text)

@@ -64,10 +64,6 @@ def _worst(peers: list[Peer]) -> int | None:
     return max((peer.lag_ms for peer in peers if peer.connected and peer.lag_ms is not None), default=None)
 
 
-def _send_lag(peers: list[Peer], region: str) -> int | None:
-    return max((p.send_lag_ms for p in peers if p.region == region and p.send_lag_ms is not None), default=None)
-
-
 def lag_conditions(peers: list[Peer]) -> list[Condition]:
     """The conditions of replication lag: a line for each direction, which names the worst peer."""
     lines = []
@@ -110,7 +106,7 @@ def peers_json(own_region: str, peers: list[Peer], traffic: Mapping[str, Traffic
     return {
         "peers": [_peer_json(peer) for peer in peers],
         "regions": {
-            region: {**_region_json(region, found, peers), **_carried(traffic.get(region))}
+            region: _region_json(region, found, peers, traffic.get(region))
             for region, found in regions_of(own_region, peers).items()
         },
     }
@@ -121,27 +117,22 @@ def _peer_json(peer: Peer) -> dict[str, Any]:
     return {**peer._asdict(), "origin": f"{peer.origin:016x}", **attributes}
 
 
-def _region_json(name: str, region: Region, peers: list[Peer]) -> dict[str, Any]:
+def _region_json(name: str, region: Region, peers: list[Peer], traffic: Traffic | None) -> dict[str, Any]:
     """A region without a connected peer lags by the time since its latest news, which may have come by a detour."""
     there = [peer for peer in peers if peer.region == name]
     return {
         **region._asdict(),
         "lag_ms": region.lag_ms if region.connected else _least(peer.behind_ms for peer in there),
-        "send_lag_ms": _send_lag(peers, name),
+        "send_lag_ms": max((peer.send_lag_ms for peer in there if peer.send_lag_ms is not None), default=None),
         "via": next((peer.via for peer in there if peer.via is not None), None),
         "silent_ms": _least(peer.silent_ms for peer in there),
+        "sent_bytes": traffic.sent if traffic is not None else 0,
+        "received_bytes": traffic.received if traffic is not None else 0,
     }
 
 
 def _least(times_ms: Iterable[int | None]) -> int | None:
     return min((time_ms for time_ms in times_ms if time_ms is not None), default=None)
-
-
-def _carried(traffic: Traffic | None) -> dict[str, int]:
-    return {
-        "sent_bytes": traffic.sent if traffic is not None else 0,
-        "received_bytes": traffic.received if traffic is not None else 0,
-    }
 
 
 def page(status: Mapping[str, Any]) -> str:

@@ -87,7 +87,7 @@ def run_init(options: argparse.Namespace) -> int:
         if len(regions) > 1 and sys.stdout.seekable() and not sys.stdout.isatty():  # it is being saved as one file
             _warn(_ONE_LINE)
     else:
-        recipe = recipes.kubernetes_following if options.follow else recipes.RECIPES[options.recipe]
+        recipe = recipes.kubernetes_following if options.follow else getattr(recipes, options.recipe)
         write_lines(sys.stdout, recipe(_service(app, cluster)).splitlines())
         write_lines(sys.stderr, lines)
     return 0

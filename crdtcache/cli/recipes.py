@@ -6,7 +6,7 @@ port 8000 with the probe at /readyz. None of them has the secret.
 
 import json
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Sequence
 from math import ceil
 from typing import Final, NamedTuple
 
@@ -308,10 +308,3 @@ set -ae
 PATH=/opt/{app}/.venv/bin:$PATH
 cd /opt/{app} && exec "$@"
 """
-
-
-RECIPES: Final[Mapping[str, Callable[[ServiceFacts], str]]] = {
-    "kubernetes": kubernetes,
-    "compose": compose,
-    "systemd": systemd,
-}

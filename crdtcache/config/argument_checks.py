@@ -31,11 +31,6 @@ _OFF = ("false", "no", "off", "disabled", "null")
 # ---- readers --------------------------------------------------------------------------------------------------------
 
 
-def plain_text(text: str) -> str:
-    """Return the text unchanged. Times and sizes use it, because their checks accept text."""
-    return text
-
-
 def true_or_false(text: str) -> bool:
     """True for 1, true, yes and on; False for 0, false, no and off."""
     if text.lower() in ("1", "true", "yes", "on"):
@@ -43,11 +38,6 @@ def true_or_false(text: str) -> bool:
     if text.lower() in ("0", "false", "no", "off"):
         return False
     raise ValueError("write true or false")
-
-
-def word(text: str) -> str:
-    """The text in lower case, for settings that take one of a few words."""
-    return text.lower()
 
 
 def unless_off(text: str) -> str | None:
@@ -180,7 +170,7 @@ def sharing(value: object, name: str) -> bool | str:
 def sharing_text(text: str) -> bool | str:
     """Parse the text of `one_copy_per_host`: a word for true or false, or "process"."""
     try:
-        return "process" if word(text) == "process" else true_or_false(text)
+        return "process" if text.lower() == "process" else true_or_false(text)
     except ValueError as error:
         raise ValueError(f"{error}, or process") from None
 
@@ -231,11 +221,6 @@ def tenant(value: Any, name: str) -> Callable[[], object]:
     if not callable(value):
         raise ConfigError(f"{name}={value!r}: a function that names the current tenant, such as `current_tenant.get`")
     return value  # type: ignore[no-any-return]
-
-
-def codec(value: object, _name: str) -> object:
-    """Accept any `codec=` here. `values.custom_codec` checks it later, as it knows which format tags are taken."""
-    return value
 
 
 def pickle_key(value: Any, name: str) -> Callable[[], Any]:

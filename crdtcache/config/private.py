@@ -70,13 +70,13 @@ def is_private(settings: Settings) -> bool:
     return not any(getattr(settings, name) for name, value in PRIVATE.items() if not value)
 
 
-def with_privacy(overrides: dict[str, Any]) -> dict[str, Any]:
-    """`overrides`, and `PRIVATE` over them if that is wanted. Raises `ConfigError` for an unclear value."""
+def forced_arguments() -> Mapping[str, Any]:
+    """`PRIVATE` if that is wanted, else none. Raises `ConfigError` for an unclear value."""
     if not wants_privacy():
-        return overrides
+        return {}
     if not is_test_run():
         _say_once()
-    return {**overrides, **PRIVATE}
+    return PRIVATE
 
 
 @cache

@@ -27,16 +27,9 @@ def _root() -> Path:
     starts = [each for each in (_script_folder(), _working_folder()) if each is not None]
     for start in starts:
         for folder in (start, *start.parents):
-            if _is_marked(folder):
+            if any((folder / mark).exists() for mark in _MARKS):
                 return folder
     return starts[0] if starts else Path("/")
-
-
-def _is_marked(folder: Path) -> bool:
-    try:
-        return any((folder / mark).exists() for mark in _MARKS)
-    except OSError:  # this user may not look into it
-        return False
 
 
 def _script_folder() -> Path | None:

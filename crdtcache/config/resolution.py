@@ -27,7 +27,7 @@ from crdtcache.config.env_and_url import (
     variable_of,
 )
 from crdtcache.config.preset import PRESET, with_preset
-from crdtcache.config.private import PRIVATE, VARIABLE, is_test_run, with_privacy
+from crdtcache.config.private import PRIVATE, VARIABLE, forced_arguments, is_test_run
 from crdtcache.config.project import project_cluster
 from crdtcache.config.secrecy import masked
 from crdtcache.config.settings import ARGUMENTS
@@ -123,7 +123,7 @@ def resolve(
     has the cluster of the variables, so this one differs on purpose. `may_share_machine`: a URL without hosts means the
     processes of this machine.
     """
-    forced = with_privacy({})
+    forced = forced_arguments()
     assignments = [
         *(_of_variables(prefix, {*given, *forced}) if url is None else _assignments(_URL_IN_CODE, url_parts(url))),
         *(_Assignment(name, value, variable_of(name, PREFIX, os.environ)) for name, value in (inherited or {}).items()),

@@ -16,6 +16,7 @@ import sys
 import time
 from collections import deque
 from collections.abc import Iterator
+from dataclasses import dataclass, field
 from math import inf
 
 from crdtcache.core.events import Anew, Event, PeerDown, PeerGone, PeerUp
@@ -31,19 +32,17 @@ _QUIET_S = 60.0  # the least time between two warnings of one kind
 _log = logging.getLogger("crdtcache")
 
 
+@dataclass(slots=True)
 class _Kind:
     """The current problems of one kind, such as "refused", and which of them were logged.
 
     `cases` maps each subject, such as an address, to its message and the monotonic time at which it expires.
     """
 
-    __slots__ = ("cases", "silent", "warned", "warned_s")
-
-    def __init__(self) -> None:
-        self.cases: dict[str, tuple[str, float]] = {}
-        self.warned: dict[str, None] = {}  # the subjects that a warning has reported
-        self.warned_s = -inf
-        self.silent = 0  # the number of cases that were not logged since the last warning
+    cases: dict[str, tuple[str, float]] = field(default_factory=dict)
+    warned: dict[str, None] = field(default_factory=dict)  # the subjects that a warning has reported
+    warned_s: float = -inf
+    silent: int = 0  # the number of cases that were not logged since the last warning
 
 
 class Conditions:

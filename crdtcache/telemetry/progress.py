@@ -27,7 +27,7 @@ class StartProgress:
         #: Whether the task has lasted long enough to be reported.
         self.is_long = False
         #: Gets `text` about once a second, in the thread of the task, and "" at its end.
-        self.on_report: Callable[[str], object] | None = None
+        self.on_report: Callable[[str], object] = lambda _: None
         #: False while another process logs what `on_report` passes to it.
         self.logs = True
         self._began_s = self._reported_s = self._logged_s = 0.0
@@ -42,7 +42,7 @@ class StartProgress:
         if at_s - self._reported_s >= TIMEOUTS.progress_report_s:
             self._reported_s = at_s
             self.is_long = True
-            self._report(text)
+            self.on_report(text)
         if self.logs and at_s - self._logged_s >= TIMEOUTS.progress_log_s:
             self._logged_s = at_s
             _log.info("%s", text)
@@ -54,11 +54,7 @@ class StartProgress:
         if was_long and self.logs:
             _log.info("%s after %.0f s", text, now() - self._began_s)
         if was_long:
-            self._report("")
-
-    def _report(self, text: str) -> None:
-        if self.on_report is not None:
-            self.on_report(text)
+            self.on_report("")
 
     def abandon(self) -> None:
         """Forget the task without a word, as in a forked child."""

@@ -5,7 +5,7 @@ from contextlib import suppress
 from functools import lru_cache
 from typing import Any, Final
 
-from crdtcache.config.argument_checks import true_or_false, word
+from crdtcache.config.argument_checks import true_or_false
 from crdtcache.config.env_and_url import READABLE, is_literal_folder
 from crdtcache.config.times_and_sizes import bare
 from crdtcache.errors import ConfigError
@@ -31,7 +31,7 @@ _READERS: Final[dict[str, Callable[[str], Any]]] = {
     "max_entries": READABLE["maxsize"].from_text,
     "outage_timeout": str,
     "wait": _time_or_switch,
-    "wait_for": word,
+    "wait_for": str.lower,
 }
 
 # Running nodes and stored data depend on the exact text of these options, so quotes and comments stay in it.

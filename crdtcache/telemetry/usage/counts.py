@@ -9,7 +9,7 @@ import time
 from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple, Protocol
-from weakref import ref
+from weakref import WeakSet
 
 from crdtcache.process.fork_hooks import rng
 from crdtcache.telemetry.usage.key_groups import OTHER, Group, groups_of
@@ -142,7 +142,7 @@ class Counts:
         }
         #: The exact number of misses whose value then came from a disk or another node.
         self.fetches = 0
-        self._functions: set[ref[CountsCalls]] = set()
+        self._functions: WeakSet[CountsCalls] = WeakSet()
         self._begin()
 
     def _begin(self) -> None:
@@ -152,7 +152,7 @@ class Counts:
 
     def add_function(self, function: CountsCalls) -> None:
         """Ask `function` for its counts in each `assign`, for as long as it lives."""
-        self._functions.add(ref(function, self._functions.discard))
+        self._functions.add(function)
 
     def note_calls(self, function: Function, growth: Mapping[str, float]) -> None:
         """Add to the figures of a cached function."""
@@ -197,9 +197,8 @@ class Counts:
 
     def assign(self) -> None:
         """Add the pending samples to their groups, and the latest calls to their functions."""
-        for reference in self._functions.copy():
-            if (function := reference()) is not None:
-                function.report_calls()
+        for function in self._functions:
+            function.report_calls()
         total, current = self.total, self.recent[0]
         for name, tally in self._tallies.items():
             pending, tally.pending = tally.pending, defaultdict(float)

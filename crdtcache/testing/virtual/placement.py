@@ -16,7 +16,7 @@ from weakref import WeakSet
 
 from crdtcache import Node
 from crdtcache.assembly import Assembly
-from crdtcache.config.private import PRIVATE, with_privacy
+from crdtcache.config.private import PRIVATE, forced_arguments
 from crdtcache.config.settings import ARGUMENTS, Settings
 from crdtcache.errors import ConfigError
 from crdtcache.process.clocks import SystemClock
@@ -77,7 +77,7 @@ class Placement:
 
     def install(self, patches: Patches) -> None:
         """Take part in the construction of nodes, and refuse a node that belongs to another process."""
-        patches.function(with_privacy, lambda overrides: {**overrides, "peers": ALL_HOSTS})
+        patches.function(forced_arguments, lambda: {"peers": ALL_HOSTS})
         patches.method(Settings, "of", lambda real, arguments: real(self._placed(arguments)))
         patches.method(Assembly, "__init__", _note_node)
         patches.method(Node, "start", _start)

@@ -172,4 +172,4 @@ def test_the_preset_leaves_the_cache_of_a_worker_beside_its_replica_as_it_is(var
 def test_a_follower_needs_no_memory_for_the_whole_cache(variables, monkeypatch):
     monkeypatch.setattr("crdtcache.config.settings.memory_limit", lambda: 500_000_000)
     variables(URL=URL, FOLLOW="true")
-    assert assembly_of(Node.from_env()).settings.conditions == []
+    assert assembly_of(Node.from_env()).settings.memory_warning() == ""
