@@ -1,7 +1,4 @@
-"""Groups keys by a number without keeping the memory of removed ones, for the expiry wheel and the prefix index.
-
-The groups shrink when keys are removed.
-"""
+"""Groups keys by a number without keeping the memory of removed ones, for the expiry wheel and the prefix index."""
 
 from typing import Final
 

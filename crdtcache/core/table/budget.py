@@ -42,16 +42,7 @@ weight: Final = _weight if extension is None else compiled.weight
 
 
 def weights(values: Sequence[Value | Key]) -> int:
-    """The accounted bytes of many keys or values.
-
-    >>> weights(["abc", "d", b"e"]) == weight("abc") + weight("d") + weight(b"e")
-    True
-    """
-    kinds = {*map(type, values)}
-    if kinds == {str} and all(map(str.isascii, values)):  # type: ignore[arg-type]
-        return 49 * len(values) + sum(map(len, values))  # type: ignore[arg-type]
-    if kinds <= {bytes, Packed}:
-        return 33 * len(values) + sum(map(len, values))  # type: ignore[arg-type]
+    """The accounted bytes of many keys or values."""
     return sum(map(weight, values))
 
 
@@ -251,9 +242,7 @@ class PythonBudget(Budget):
             if old is not None:
                 self.count(old[STATE], -self.index.get(old[STATE], self.index_bytes) - size - weight(old[VALUE]))
             size += self.index.get(state, self.index_bytes) + weight(entry[VALUE])
-        self.bytes += size
-        if state:
-            self.sizes[state if state <= COUNT else LOADING] += size
+        self.count(state, size)
         return self.bytes - before
 
     def reserve(self, size: int) -> None:

@@ -1,4 +1,5 @@
 """Keeps the keys in the order of their expiry, so that finding the expired ones takes no scan of the others."""
+# ruff: noqa: D102 - `Expiring` documents the methods
 
 import heapq
 from abc import ABC, abstractmethod
@@ -140,7 +141,6 @@ class Wheel(Expiring):
         return list(ready)
 
     def may_be_due(self, now_ms: int) -> bool:
-        """False if `due` would certainly return no key."""
         return self._earliest_ms <= now_ms
 
     def _move_near(self, now_ms: int, expires_of: Callable[[Key], int], most: int | None) -> None:
@@ -161,5 +161,4 @@ class Wheel(Expiring):
             del self._far.keys[far]
 
     def first_slots(self) -> tuple[int | None, int | None]:
-        """The earliest occupied slot of 64 ms and the earliest one of 65 s, by number. None where there is none."""
         return self._near.first(), self._far.first()

@@ -69,10 +69,7 @@ class SessionGroups:
         self.used.clear()
 
     def inherit(self, keys: Iterable[Key], *, used: bool) -> None:
-        """Inherit the order of another table, whose `keys` come with the most recently used first.
-
-        Rule: "inherited order" (V3).
-        """
+        """See `Table.inherit`. Rule: "inherited order" (V3)."""
         for key in filter(self.new.__contains__, keys):
             if used:
                 self.promote(key)

@@ -93,10 +93,7 @@ class Sieve(Lru):
         self._noted += 1
 
     def inherit(self, keys: Iterable[Key], *, used: bool) -> None:
-        """Inherit another table's order of use. Mark `keys` as used if `used`, or else as the next to evict.
-
-        Rule: "inherited order" (V3).
-        """
+        """As `Lru.inherit`: mark `keys` as used if `used`, or else as the next to evict."""
         for key in keys:
             if used:
                 self.promote(key)

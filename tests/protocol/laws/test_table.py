@@ -228,6 +228,6 @@ def test_a_rebuild_counts_only_the_bytes_of_the_entries(new_table: NewTable, pol
         while table.budget.over():
             evict(table)
     table.budget.reserve(1_000)
-    table.rebuild(lambda _key, _entry: True)
+    table.rebuild()
     check_table(table)
     assert table.budget.bytes == 20 * (table.budget.index_bytes + 32) + 5 * weight("v") + 15 * weight(None)

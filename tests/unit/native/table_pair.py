@@ -31,6 +31,10 @@ VALUES += [Packed(b"\x03tagged"), b"\x03bytes"]
 TTLS = [0, 0, 1, 50, 64, 900, 60_000, 66_000, 131_072, 200_000, 86_400_000]
 
 
+def is_shown(entry):
+    return entry[STATE] == LIVE and entry[VALUE] != "v"
+
+
 class TablePair:
     """`keys`: how many usual keys the steps choose from."""
 
@@ -175,15 +179,16 @@ class TablePair:
 
     def reorder_all(self, rng):
         choice, size = rng.randrange(6), rng.choice([0, 100])
-        shows = None if choice == 3 else lambda _, entry: entry[VALUE] != "v"
         self.pin_share = rng.choice([0, 0.1, 0.9])
         self.same(lambda table: table.budget.reserve(size))
         self.same(lambda table: table.age(choice))
         self.same(lambda table: [table.demote(key) for key in table.recent(choice)])
         self.same(lambda table: [table.mark_session_new(key) for key in table.used_sessions()[:choice]])
-        self.same(
-            lambda table: table.rest() if choice < 2 else table.hide_all() if choice == 2 else table.rebuild(shows)
-        )
+        if choice < 3:
+            self.same(lambda table: table.rest() if choice < 2 else table.hide_all())
+            return
+        self.same(lambda table: table.rebuild(forget=choice == 3))
+        self.same(lambda table: [table.show(key, entry) for key, entry in table.entries.items() if is_shown(entry)])
 
     # ---- the comparisons ------------------------------------------------------------------------------------------
 
