@@ -5,5 +5,5 @@ docs/moving-from-redis.md has the steps. The other modules are internal; `both.p
 
 - `sides` has the two caches, `own_keys` says which keys of Redis are the bridge's, and `lock` locks in both.
 - `copying` makes one cache equal to the other, and `history` tells whether a cache has lost keys since.
-- `evidence` and `sample` compare the two, and `verdict` decides whether the site can switch.
+- `evidence` compares the two, and `verdict` decides whether the site can switch.
 """

@@ -12,7 +12,7 @@ from math import ceil
 from typing import Final
 
 from crdtcache import ConfigError, CrdtCacheError
-from crdtcache.contrib.bridge import copying, sample, verdict
+from crdtcache.contrib.bridge import copying, verdict
 from crdtcache.contrib.bridge.both import DualWriter
 from crdtcache.contrib.bridge.evidence import COPIED, INCOMPLETE
 from crdtcache.contrib.bridge.own_keys import OwnKeys
@@ -267,7 +267,7 @@ def _present_objections(title: str, both: DualWriter) -> Iterator[str]:
         yield from (f"no rollback is possible, because copy {why}" for why in own.why_not_back())
     reach = copying.reach(both)
     yield from reach.problems
-    compared = sample.compared(both, (name for name in both.redis.names() if name in own))
+    compared = verdict.compare_sample(both, (name for name in both.redis.names() if name in own))
     for kind, counts in compared.items():
         sys.stdout.write(
             f"{title}: compared now on {harmless(reach.summary)}: {counts['sampled']:,} of {counts['all']:,} {kind}, "

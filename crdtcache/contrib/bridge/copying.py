@@ -5,7 +5,7 @@ import time
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from itertools import accumulate, pairwise
+from itertools import accumulate, batched, pairwise
 from typing import Final
 
 from crdtcache import CrdtCacheError, EncodeError, ValueTooLarge
@@ -127,12 +127,12 @@ def uncertain_keys(both: DualWriter, names: Sequence[str]) -> tuple[list[str], s
 
 
 def _lacking(both: DualWriter, names: Sequence[str]) -> list[str]:
-    return [name for some in _batches(names, _BACK_BATCH) for name in both.redis.lacking(some)]
+    return [name for some in batched(names, _BACK_BATCH, strict=False) for name in both.redis.lacking(some)]
 
 
 def prune(both: DualWriter, names: Sequence[str]) -> Iterator[Counter[str]]:
     """Delete the keys that Redis no longer has: a process without a bridge has deleted them there."""
-    for some in _batches(names, _BATCH):
+    for some in batched(names, _BATCH, strict=False):
         gone = [name for name, record in zip(some, both.redis.records(some), strict=True) if not record.data]
         for name in gone:
             both.ours.delete(name)
@@ -142,7 +142,7 @@ def prune(both: DualWriter, names: Sequence[str]) -> Iterator[Counter[str]]:
 
 def copy(both: DualWriter, names: Sequence[str]) -> Iterator[Counter[str]]:
     """Copy these keys from Redis. A batch must fit into this process, which would else evict values unsent."""
-    for some in _batches(names, max(1, min(_BATCH, (both.ours.node.maxsize or 2 * _BATCH) // 2))):
+    for some in batched(names, max(1, min(_BATCH, (both.ours.node.maxsize or 2 * _BATCH) // 2)), strict=False):
         outcomes = both.load(some)
         _confirm(both)
         yield outcomes
@@ -151,10 +151,10 @@ def copy(both: DualWriter, names: Sequence[str]) -> Iterator[Counter[str]]:
 def read_back(both: DualWriter, names: Sequence[str]) -> Iterator[Counter[str]]:
     """Look these keys up in the site's processes. A key is `LOST` if only Redis has it, although it could be stored."""
     ours, lost = both.ours, 0
-    for some in _batches(names, _BACK_BATCH):
+    for some in batched(names, _BACK_BATCH, strict=False):
         ours.evict(some)  # the memory of this process ends with it
         missed = []
-        for part in _batches(some, _BATCH):
+        for part in batched(some, _BATCH, strict=False):
             ours.request(part)
             missed += [name for name in part if ours.value(name) is MISSING]
         missed = list(_sizes(both, missed))
@@ -168,7 +168,7 @@ def read_back(both: DualWriter, names: Sequence[str]) -> Iterator[Counter[str]]:
 def room_for(both: DualWriter, names: Sequence[str]) -> Counter[str]:
     """The "keys" and "bytes" that the values of `names` in Redis take in crdtcache."""
     room: Counter[str] = Counter()
-    for some in _batches(names, _BATCH):
+    for some in batched(names, _BATCH, strict=False):
         sizes = _sizes(both, some)
         room.update(keys=len(sizes), bytes=sum(sizes.values()))
     return room
@@ -197,12 +197,13 @@ def copy_back(both: DualWriter, names: Sequence[str], evicted: str | None = None
     """
     unexplained: list[str] = []
     ends = [max(0, len(names) - size) for size in accumulate(_LAST_BATCHES, initial=0)][::-1]
-    for some in [*_batches(names[: ends[0]], _BACK_BATCH), *(names[a:b] for a, b in pairwise(ends) if a < b)]:
+    last = [names[a:b] for a, b in pairwise(ends) if a < b]
+    for some in [*batched(names[: ends[0]], _BACK_BATCH, strict=False), *last]:
         yield _copy_back(both, some, None if evicted == "delete" else unexplained)
     if unexplained and _may_have_lost(both, unexplained):
         yield Counter({"kept" if evicted else UNDECIDED: len(unexplained)})
     else:
-        for some in _batches(unexplained, _BACK_BATCH):
+        for some in batched(unexplained, _BACK_BATCH, strict=False):
             yield _copy_back(both, some, None)
     for _ in range(_REPAIRS):
         if again := missing_in_redis(both, names[ends[-2] :]):
@@ -237,7 +238,7 @@ def uncertain_numbers(both: DualWriter, names: Sequence[str]) -> list[str]:
     def differing(names: Sequence[str]) -> list[str]:
         return [
             name
-            for some in _batches(names, _BACK_BATCH)
+            for some in batched(names, _BACK_BATCH, strict=False)
             for name, record in zip(some, both.redis.records(some), strict=True)
             if (number := both.redis.value(record)).__class__ is int and both.ours.value(name) != number
         ]
@@ -292,7 +293,3 @@ def _replace(both: DualWriter, name: str, old: RedisValue, new: RedisValue, crea
         created[name] = new
         return "copied"
     return "changed meanwhile"
-
-
-def _batches(names: Sequence[str], size: int) -> Iterator[Sequence[str]]:
-    return (names[start : start + size] for start in range(0, len(names), size))

@@ -1,21 +1,54 @@
 """Decides from the evidence of a bridge whether its site can begin to read crdtcache."""
 
+import time
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
+from crdtcache.contrib.bridge import copying
+from crdtcache.contrib.bridge.both import DualWriter
 from crdtcache.contrib.bridge.evidence import COPIED, INCOMPLETE
-from crdtcache.contrib.bridge.sample import SESSIONS
+from crdtcache.process.fork_hooks import rng
+from crdtcache.timeouts import TIMEOUTS
 
+_SESSIONS: Final = "sessions"
+_SAMPLE_SIZE: Final = 1_000  # of each kind
 _LEAST_COMPARED: Final = 100
 # The share of the compared values that may disagree, because their keys were being written.
 _TOLERATED: Final = 0.001
 
 
+def compare_sample(both: DualWriter, names: Iterable[str]) -> dict[str, Counter[str]]:
+    """Compare a fresh sample of Redis's keys. The site's own reads never show the keys of idle users.
+
+    For sessions and for other keys, it counts "all", "sampled", "missing" and "different".
+    """
+    samples: dict[str, list[str]] = {_SESSIONS: [], "other keys": []}
+    counts = {kind: Counter[str]() for kind in samples}
+    for name in names:  # reservoir sampling
+        kind = _SESSIONS if both.ours.is_session(name) else "other keys"
+        counts[kind]["all"] += 1
+        if len(samples[kind]) < _SAMPLE_SIZE:
+            samples[kind].append(name)
+        elif (place := rng.randrange(counts[kind]["all"])) < _SAMPLE_SIZE:
+            samples[kind][place] = name
+
+    def differing(names: list[str]) -> list[str]:
+        return [name for name in names if both.evidence.verdict(name) == "different"]
+
+    for kind, sample in samples.items():
+        counts[kind]["sampled"] = len(sample)
+        counts[kind]["missing"] = sum(batch[copying.LOST] for batch in copying.read_back(both, sample))
+        suspects = differing(sample)
+        time.sleep(TIMEOUTS.bridge_lag_s if suspects else 0)  # the site may be writing these keys
+        counts[kind]["different"] = len(differing(suspects))
+    return counts
+
+
 def objections_to_sample(sample: Mapping[str, Counter[str]]) -> Iterator[str]:
-    """As `objections`, for the result of `sample.compared`. A single session is a reason."""
+    """As `objections`, for the result of `compare_sample`. A single session is a reason."""
     for kind, counts in sample.items():
-        if counts["missing"] + counts["different"] <= (0 if kind == SESSIONS else _TOLERATED * counts["sampled"]):
+        if counts["missing"] + counts["different"] <= (0 if kind == _SESSIONS else _TOLERATED * counts["sampled"]):
             continue
         among = f"of {counts['sampled']:,} sampled {kind} of Redis"
         if counts["missing"]:

@@ -38,6 +38,16 @@ class Row:
     title: str = field(compare=False)
 
 
+def send_counts(both):
+    """Add the counts of this process to the totals now."""
+    unsent = evidence._unsent[both.evidence.source]
+    with unsent.sending:
+        unsent.due_s = 0
+    both.evidence.count("reads", 0)
+    with unsent.sending:
+        pass
+
+
 def sent(cache):
     """Wait for the thread that sends the statistics of `cache`, and forget those that are left."""
     if (unsent := evidence._unsent.pop(cache._both.evidence.source, None)) is not None:
@@ -286,7 +296,7 @@ def test_the_report_counts_equal_missing_and_different_reads(bridge, capsys):
     cache.old.set_many({"edited": Row(1, "b"), "uncopied": 1})
     cache.old.delete("gone")
     cache.get_many(["page", "cycle", "row", "edited", "gone", "uncopied", "absent"])
-    cache._both.evidence.send()
+    send_counts(cache._both)
     report({"default": cache._both}, reset=True)
     assert capsys.readouterr().out.splitlines()[:2] == [
         "default: 7 reads, 5 writes: 1.4 reads for each write",
@@ -300,7 +310,7 @@ def test_a_value_that_crdtcache_refuses_fails_no_request_while_redis_is_read(bri
     cache.set("key", "old")
     settings.SECRET_KEY = ""
     cache.set("key", io.BytesIO(b"needs a pickle"))
-    cache._both.evidence.send()
+    send_counts(cache._both)
     assert (cache.get("key").read(), cache.new.get("key")) == (b"needs a pickle", None)
     assert cache._both.evidence.totals()["failed"] == 1
 

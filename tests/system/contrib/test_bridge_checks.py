@@ -20,7 +20,7 @@ from crdtcache.contrib.bridge.__main__ import copy, report
 from crdtcache.contrib.bridge.sides import RedisSide
 from crdtcache.timeouts import TIMEOUTS
 from tests.redis_servers import RedisServer, frozen
-from tests.system.contrib.test_bridge import DJANGO_REDIS, both_steps, bridge, nodes, sent, server  # noqa: F401
+from tests.system.contrib.test_bridge import DJANGO_REDIS, both_steps, bridge, nodes, send_counts, sent, server  # noqa: F401
 
 # ruff: noqa: F811 - the fixtures are imported
 
@@ -37,7 +37,7 @@ def session_in(cache, key=None):
 def verdict_on(caches, capsys):
     capsys.readouterr()
     for both in caches.values():
-        both.evidence.send()
+        send_counts(both)
     report(caches)
     return capsys.readouterr().out.splitlines()[-1]
 
@@ -55,7 +55,7 @@ def test_no_read_of_crdtcache_waits_for_a_frozen_redis(bridge, server):
 
     with ThreadPoolExecutor(1) as pool, frozen(server.process):
         assert pool.submit(reads).result(30) == ("text", {"page": "text"}, True, "text")
-    cache._both.evidence.send()
+    send_counts(cache._both)
     assert cache._both.evidence.totals()["reads"] == 4
 
 
@@ -236,7 +236,7 @@ def test_a_rollback_to_a_full_redis_keeps_all_active_users(bridge, monkeypatch, 
             cache.set_many({f"{filler}{number}": "x" * 5_000 for number in range(first, first + 10)})
         time.sleep(1.1)  # among keys of one age, Redis may evict any, and so also the record of the next reads
         assert len(cache.get_many(users)) == 50
-        cache._both.evidence.send()
+        send_counts(cache._both)
         assert len(cache.old.get_many(users)) < 25
         status, said = copy({"default": cache._both}, back=True), capsys.readouterr()
         assert status == (filler == SESSION)
@@ -249,7 +249,7 @@ def test_redis_learns_which_keys_are_read_from_crdtcache(bridge, server):
     cache, before = bridge("crdtcache"), server.calls("touch")
     cache.set("page", "text")
     cache.get("page")
-    cache._both.evidence.send()
+    send_counts(cache._both)
     assert server.calls("touch") == before + 1
 
 

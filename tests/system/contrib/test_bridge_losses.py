@@ -9,7 +9,7 @@ import pytest
 from crdtcache import Node
 from crdtcache.contrib.bridge.__main__ import copy
 from crdtcache.contrib.bridge.copying import CopyFailed
-from tests.system.contrib.test_bridge import bridge, nodes, sent, server, settings  # noqa: F401
+from tests.system.contrib.test_bridge import bridge, nodes, send_counts, sent, server, settings  # noqa: F401
 from tests.system.contrib.test_bridge_checks import SESSION, flask_cache, verdict_on
 from tests.waiting import eventually
 
@@ -37,7 +37,7 @@ def test_an_ordinary_rollback_needs_no_flag_when_the_tombstones_are_gone(bridge,
     if clearer == "bridge":
         cache.clear()
     cache.set_many({"stays": 1, "logged-out": 1}, None)
-    cache._both.evidence.send()
+    send_counts(cache._both)
     if clearer == "crdtcache alone":
         cache.new.clear()
         cache.new.set("stays", 1, None)
@@ -60,7 +60,7 @@ def test_a_rollback_after_a_restore_asks_about_the_later_keys(bridge, tmp_path, 
     with worker_of_site(path=tmp_path / "live") as worker:
         cache = bridge("crdtcache", worker)
         cache.set_many({"later": 1, "logged-out": 1})
-        cache._both.evidence.send()
+        send_counts(cache._both)
     with worker_of_site(path=tmp_path / "live") as worker:
         assert bridge("crdtcache", worker)._both.evidence.history.loss_reason() == ""
     with worker_of_site(path=tmp_path / "restored") as worker:
@@ -124,7 +124,7 @@ def test_the_verdict_sees_keys_that_nobody_reads_but_not_skipped_ones(bridge, ca
 def test_no_copy_begins_with_another_secret_key_than_the_sites(bridge, read):
     cache = bridge(read)
     cache.set("row", SimpleNamespace(id=1))
-    cache._both.evidence.send()
+    send_counts(cache._both)
     settings.SECRET_KEY = "the fallback of a shell"
     with pytest.raises(CopyFailed, match="another SECRET_KEY"):
         run(cache, back=read != "redis")
