@@ -20,9 +20,7 @@ import math
 import os
 import threading
 from collections.abc import Callable
-from typing import Final, NamedTuple, Protocol
-
-__all__: list[str] = []
+from typing import Final, NamedTuple
 
 NAMESPACE: Final = "limits"
 """The namespace of the counters."""
@@ -36,12 +34,9 @@ _PERIOD_S: Final = 60  # a census lasts for whole windows, and at least this lon
 _MOST_KEYS: Final = 50_000  # hits are held back for so many counters; those of others are written at once
 _UNSEEN: Final = 0, 0
 
-
-class CounterCalls(Protocol):
-    """The methods of `Node` that read and write the counters."""
-
-    def peek(self, key: str, default: int) -> int: ...
-    def incr(self, key: str, delta: int, ttl: float) -> int: ...
+type _Peek = Callable[[str, int], int]
+type _Incr = Callable[[str, int, float], int]
+type _IsLocal = Callable[[str], bool]
 
 
 class Hit(NamedTuple):
@@ -62,11 +57,15 @@ def window_key(key: str, number: int) -> str:
 class HeldHits:
     """The unwritten hits of this process.
 
-    `is_local` tells whether a counter can be read at once and is current, and `now` gives the Unix time.
+    `peek` and `incr` are those of a node. `is_local` tells whether a counter can be read at once and is current.
     """
 
-    def __init__(self, slack: float, is_local: Callable[[str], bool], now: Callable[[], float]) -> None:
-        self._slack, self._is_local, self.now = slack, is_local, now
+    def __init__(self, slack: float, peek: _Peek, incr: _Incr, is_local: _IsLocal, now: Callable[[], float]) -> None:
+        self._slack = slack
+        self._peek = peek
+        self._incr = incr
+        self._is_local = is_local
+        self.now = now
         self._begin()
 
     def _begin(self) -> None:
@@ -89,18 +88,18 @@ class HeldHits:
         windows = [window_key(hit.key, number - ago) for ago in range(1 + hit.slides)]
         return windows + _census_keys(_period(hit.expiry), int(now)) if hit.limit > EXACT else windows
 
-    def known(self, node: CounterCalls, key: str) -> int:
+    def known(self, key: str) -> int:
         """The hits of the counter `key` that this process knows of. It does not wait for a silent replica."""
         self._notice_fork()
         with self._lock:
-            return self._known(node, key, may_ask=True)[0]
+            return self._known(key, may_ask=True)[0]
 
-    def _known(self, node: CounterCalls, key: str, *, may_ask: bool) -> tuple[int, bool]:
+    def _known(self, key: str, *, may_ask: bool) -> tuple[int, bool]:
         """The hits of a counter, and whether the node has answered for it. If not, the last known number stands in."""
         last, held = self._seen.get(key, _UNSEEN)
         if self._is_local(key):
-            return held + node.peek(key, 0), True
-        return max(last, held + node.peek(key, 0)) if may_ask else last, False
+            return held + self._peek(key, 0), True
+        return max(last, held + self._peek(key, 0)) if may_ask else last, False
 
     def forget(self, key: str | None = None) -> None:
         """Drop the hits of the counter `key`, or of all counters."""
@@ -112,36 +111,36 @@ class HeldHits:
                 for keys in self._ends.values():
                     keys.discard(key)
 
-    def count_at_once(self, node: CounterCalls, hit: Hit) -> int | None:
+    def count_at_once(self, hit: Hit) -> int | None:
         """As `count`, if that needs no write and no answer of a replica. Else it counts nothing, and gives None."""
         self._notice_fork()
         if not self._lock.acquire(blocking=False):
             return None
         try:
-            return self._count(node, hit, may_wait=False)
+            return self._count(hit, may_wait=False)
         finally:
             self._lock.release()
 
-    def count(self, node: CounterCalls, hit: Hit) -> int:
+    def count(self, hit: Hit) -> int:
         """Count `hit` unless its limit is used up. Returns the known hits, these included. Wait for `keys` first."""
         self._notice_fork()
         with self._lock:
-            total = self._count(node, hit, may_wait=True)
+            total = self._count(hit, may_wait=True)
         assert total is not None
         return total
 
-    def _count(self, node: CounterCalls, hit: Hit, *, may_wait: bool) -> int | None:
+    def _count(self, hit: Hit, *, may_wait: bool) -> int | None:
         name, limit, expiry, amount, slides = hit
         now = self.now()
-        processes = self._processes(node, _period(expiry), int(now), may_wait=may_wait) if limit > EXACT else math.inf
+        processes = self._processes(_period(expiry), int(now), may_wait=may_wait) if limit > EXACT else math.inf
         if processes is None:
             return None
         number = int(now // expiry)
         key = window_key(name, number)
-        known, is_answered = self._known(node, key, may_ask=may_wait)
+        known, is_answered = self._known(key, may_ask=may_wait)
         total = known + amount
         if slides:
-            before, has_before = self._known(node, window_key(name, number - 1), may_ask=may_wait)
+            before, has_before = self._known(window_key(name, number - 1), may_ask=may_wait)
             total += math.floor(before * ((number + 1) * expiry - now) / expiry)
             is_answered = is_answered and has_before
         if is_new := key not in self._seen:
@@ -159,7 +158,7 @@ class HeldHits:
         if not 0 <= held <= share:
             if not may_wait:
                 return None
-            node.incr(key, held, end - now + 1)
+            self._incr(key, held, end - now + 1)
             held = 0
         if has_room:
             if is_new:
@@ -167,7 +166,7 @@ class HeldHits:
             self._seen[key] = known, held
         return total
 
-    def _processes(self, node: CounterCalls, period: int, second: int, *, may_wait: bool) -> int | None:
+    def _processes(self, period: int, second: int, *, may_wait: bool) -> int | None:
         """How many processes share the slack. This one counts itself once a period, and reads once a second."""
         read, processes = self._censuses.get(period, (-period, _FEWEST))
         if read == second:
@@ -178,8 +177,8 @@ class HeldHits:
         if not is_counted:
             # If the replica is silent, the number of the last period is the best that this process has.
             least = _FEWEST if self._is_local(keys[1]) else processes
-            processes = max(least, node.incr(keys[0], 1, 2 * period))
-        processes = max(processes, *(node.peek(key, 0) for key in keys))
+            processes = max(least, self._incr(keys[0], 1, 2 * period))
+        processes = max(processes, *(self._peek(key, 0) for key in keys))
         self._censuses[period] = second, processes
         return processes
 

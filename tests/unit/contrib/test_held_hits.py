@@ -26,7 +26,7 @@ class Worker:
     def __init__(self, world, slack, *, follows=False, side=0):
         self.world, self.follows, self.side = world, follows, side
         self.cached, self.is_cut_off = set(), False
-        self.held = HeldHits(slack, self.is_local, lambda: world.now)
+        self.held = HeldHits(slack, self.peek, self.incr, self.is_local, lambda: world.now)
 
     def is_local(self, key):
         return not self.is_cut_off and (not self.follows or key in self.cached)
@@ -43,9 +43,9 @@ class Worker:
         return self.peek(key, delta)
 
     def hit(self, hit):
-        if (total := self.held.count_at_once(self, hit)) is None:
+        if (total := self.held.count_at_once(hit)) is None:
             self.cached.update(self.held.keys(hit))
-            total = self.held.count(self, hit)
+            total = self.held.count(hit)
         return total <= hit.limit
 
 
@@ -142,7 +142,7 @@ def test_a_forked_child_leaves_the_held_hits_to_its_parent_and_counts_itself(mon
     assert worker.hit(Hit("ada", 100, 60, 3, False))
     monkeypatch.setattr(os, "getpid", lambda: -1)
     assert worker.hit(Hit("ada", 100, 60, 1, False))
-    assert worker.held.known(worker, window_key("ada", 100)) == 1
+    assert worker.held.known(window_key("ada", 100)) == 1
     assert world.sides[0]["limits-census:60/100"] == 2
 
 
@@ -154,7 +154,7 @@ def test_a_quota_that_is_charged_after_the_work_ends(follows):
     served = 0
     for worker in workers * 10:
         worker.cached.add(key)
-        if worker.held.known(worker, key) < 1_000:
+        if worker.held.known(key) < 1_000:
             served += 1
             worker.hit(Hit("ada", 1_000, 60, 300, False))
     assert served == 4
