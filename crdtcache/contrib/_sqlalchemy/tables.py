@@ -37,7 +37,6 @@ _flushed: Final[weakref.WeakKeyDictionary[Any, tuple[dict[str, Any], bool]]] = w
 
 
 def declare(node: object, model: Any, tags: RowTags | None) -> None:
-    """Carry out `invalidate_on_commit`."""
     if not isinstance(node, Node):
         raise ArgumentTypeError(f"invalidate_on_commit(cache, model) needs a node first, and got {node!r:.100}")
     if not (isinstance(model, type) and is_mapped(model)):

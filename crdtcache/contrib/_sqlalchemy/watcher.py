@@ -7,17 +7,19 @@ changes of the cache wait until the transaction of that connection ends (`loadin
 A transaction that began before the listeners may have done anything.
 """
 
+import re
 import weakref
 from typing import Any, ClassVar, Final
 
 from sqlalchemy import event
 from sqlalchemy.engine import Connection
 from sqlalchemy.orm import Session
+from sqlalchemy.sql import visitors
+from sqlalchemy.sql.expression import GenerativeSelect
 
 from crdtcache.contrib._sqlalchemy.filters import has_filter, mark_objects_of
 from crdtcache.contrib._sqlalchemy.read_only import lock_refusal
 from crdtcache.contrib._sqlalchemy.reconnecting import leaves_state, reconnect
-from crdtcache.contrib._sqlalchemy.statements import locks_database, omits_lock
 from crdtcache.loading.runs import Steps, inside
 from crdtcache.loading.transactions.sql import traits_of
 from crdtcache.loading.transactions.sqlalchemy_hooks import WATCHERS, take_over, transaction_of
@@ -26,6 +28,8 @@ from crdtcache.values.libraries import cached_names
 from crdtcache.values.libraries.sqlalchemy_rows import has_rows
 
 _NAME: Final = "_crdtcache_watcher"
+_ASKS_FOR_LOCK: Final = "_crdtcache_locks"  # an attribute of a compiled statement
+_LOCKS_DATABASE: Final = re.compile(r"\s*BEGIN\s+(?:IMMEDIATE|EXCLUSIVE)\b", re.IGNORECASE)  # SQLite's one write lock
 
 
 class FollowedTransaction(Transaction):
@@ -104,8 +108,8 @@ class Watcher:
     def before_statement(self, sql: str, context: Any) -> None:
         """Note a statement that is about to run. Raises `ConfigError` for a lock beside a cached row."""
         traits = traits_of(sql)
-        locks = traits.locks or omits_lock(context)
-        if locks or (traits.first_word == "BEGIN" and locks_database(sql)):
+        locks = traits.locks or _omits_lock(context)
+        if locks or (traits.first_word == "BEGIN" and _LOCKS_DATABASE.match(sql)):
             if self.cached_class:
                 raise lock_refusal(self.cached_class)
             self.has_locked = True
@@ -134,8 +138,19 @@ class Watcher:
             transaction.end(committed=transaction.committed)
 
 
+def _omits_lock(context: Any) -> bool:
+    """Whether the statement of the execution `context` has `with_for_update`, which its dialect leaves out."""
+    compiled = context.compiled
+    if compiled is None or context.dialect.name not in ("sqlite", "mssql"):
+        return False
+    if (locks := getattr(compiled, _ASKS_FOR_LOCK, None)) is None:
+        queries = [part for part in visitors.iterate(compiled.statement) if isinstance(part, GenerativeSelect)]
+        locks = any(query._for_update_arg is not None for query in queries)  # noqa: SLF001
+        setattr(compiled, _ASKS_FOR_LOCK, locks)
+    return locks
+
+
 def watch_sessions() -> None:
-    """Add the watcher's listeners."""
     event.listen(Session, "after_transaction_end", _ended)
     event.listen(Session, "after_rollback", _rolled_back)
     event.listen(Session, "after_begin", _connected)
