@@ -30,9 +30,8 @@ from crdtcache.contrib.responses.input_reads import InputReads
 from crdtcache.contrib.responses.known_names import is_credential_header
 from crdtcache.contrib.responses.pages import ASK_EACH_TIME, Page
 from crdtcache.contrib.responses.request_keys import Headers, RequestKey
-from crdtcache.contrib.responses.visits import READS_SESSION, Visit, client_certificate
+from crdtcache.contrib.responses.visits import READS_SESSION, State, Visit, client_certificate
 from crdtcache.loading.routes.request_reads import reads_of, stop_counting, uncounted_vars
-from crdtcache.loading.routes.side_effects import State
 
 _OF_A_USER: Final = ("pk", "id", "username", "is_active", "is_staff", "is_superuser")
 #: The attributes of a request that tell its visitor.

@@ -3,7 +3,6 @@
 import functools
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
 from typing import Any, Final
 
 from fastapi import Request, Response
@@ -15,25 +14,17 @@ from crdtcache.contrib.responses.fastapi_rendering import Renderer
 from crdtcache.contrib.responses.input_reads import InputReads
 from crdtcache.contrib.responses.pages import ASK_EACH_TIME, Page
 from crdtcache.contrib.responses.request_keys import Headers, KeyRule
-from crdtcache.contrib.responses.visits import READS_SESSION, Visit
-from crdtcache.loading.routes.side_effects import State
+from crdtcache.contrib.responses.visits import READS_SESSION, State, Visit
 
 #: The attributes of a request in which middleware and dependencies leave what they have found.
 _LEFT_BY_OTHERS: Final = frozenset({"state", "user", "auth"})
 
 
-@dataclass(slots=True)
-class RequestObjects:
-    """The objects that FastAPI gives to a route and to all of its dependencies."""
-
-    request: Request
-    #: The `Response` argument, whose status and headers FastAPI adds to the answer.
-    additions: Response
-    tasks: BackgroundTasks
-
-
 class RouteVisit(Visit):
-    """A request to the route `function`, whose results `renderer` renders."""
+    """A request to the route `function`, whose results `renderer` renders.
+
+    `additions` is the `Response` argument of the route and its dependencies. FastAPI adds its status and headers.
+    """
 
     if_none_match: str | None = None
     #: The response that the route has given to this request.
@@ -44,22 +35,25 @@ class RouteVisit(Visit):
         function: Callable[..., Any],
         args: tuple[Any, ...],
         kwargs: dict[str, Any],
-        exchange: RequestObjects,
+        request: Request,
+        additions: Response,
+        tasks: BackgroundTasks,
         rule: KeyRule,
         renderer: Renderer,
     ) -> None:
-        super().__init__(function, args, kwargs, exchange.request, rule)
+        super().__init__(function, args, kwargs, request, rule)
         self._renderer = renderer
-        self._exchange = exchange
-        self._scope = exchange.request.scope  # our own reads must not count as those of the route
-        self._of_dependencies = list(exchange.additions.raw_headers)
+        self._additions = additions
+        self._tasks = tasks
+        self._scope = request.scope  # our own reads must not count as those of the route
+        self._of_dependencies = list(additions.raw_headers)
 
     def take(self, result: Any) -> None:
         """Render the result of a plain route, in its thread."""
         if isinstance(result, Response):
             self._take_response(result, result.raw_headers, is_from_data=False)
         else:
-            status = self._exchange.additions.status_code
+            status = self._additions.status_code
             self._take_rendered(self._renderer.render_in_thread(self._scope, result, status))
 
     async def atake(self, result: Any) -> None:
@@ -67,11 +61,11 @@ class RouteVisit(Visit):
         if isinstance(result, Response):
             self.take(result)
         else:
-            status = self._exchange.additions.status_code
+            status = self._additions.status_code
             self._take_rendered(await self._renderer.render(self._scope, result, status))
 
     def _take_rendered(self, response: Response) -> None:
-        added = self._exchange.additions.raw_headers
+        added = self._additions.raw_headers
         of_route = response.raw_headers + added[len(self._of_dependencies) :]
         response.raw_headers += added
         self._take_response(response, of_route, is_from_data=True)
@@ -85,11 +79,10 @@ class RouteVisit(Visit):
 
     def state(self) -> State:
         """The session, the background tasks, and the headers of the dependencies."""
-        exchange = self._exchange
         return {
-            "changes the session": repr(exchange.request.scope.get("session")),
-            "adds a background task": len(exchange.tasks.tasks),
-            "changes a header that a dependency has set": exchange.additions.raw_headers[: len(self._of_dependencies)],
+            "changes the session": repr(self.request.scope.get("session")),
+            "adds a background task": len(self._tasks.tasks),
+            "changes a header that a dependency has set": self._additions.raw_headers[: len(self._of_dependencies)],
         }
 
     def is_refusal(self, error: Exception) -> bool:

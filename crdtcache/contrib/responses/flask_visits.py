@@ -16,13 +16,12 @@ from werkzeug.wrappers import Response
 from crdtcache.contrib.responses.input_reads import InputReads
 from crdtcache.contrib.responses.pages import ASK_EACH_TIME, Page
 from crdtcache.contrib.responses.request_keys import Headers
-from crdtcache.contrib.responses.visits import READS_SESSION, Visit
+from crdtcache.contrib.responses.visits import READS_SESSION, State, Visit
 from crdtcache.core.entry import Packed, Value
 from crdtcache.errors import EncodeError
 from crdtcache.loading.keys.call_keys import rows_in
-from crdtcache.loading.routes.find_view import flask_request, flask_view, is_page
+from crdtcache.loading.routes.find_view import flask_context, flask_request, flask_view, is_page
 from crdtcache.loading.routes.request_reads import reads_of, stop_counting, uncounted_vars
-from crdtcache.loading.routes.side_effects import State, flask_effects, flask_session
 from crdtcache.values.format import decode, encode
 from crdtcache.values.libraries.werkzeug_responses import may_call_on_close
 from crdtcache.values.registry import learning_classes
@@ -77,7 +76,12 @@ class ViewVisit(Visit):
 
     def state(self) -> State:
         """The session, and the functions of `after_this_request`."""
-        return flask_effects()
+        session = _session()
+        content = dict.__repr__(session) if isinstance(session, dict) else None
+        return {
+            "changes the session": (content, getattr(session, "modified", None)),
+            "calls after_this_request": len(vars(flask_context())["_after_request_functions"]),
+        }
 
     def is_refusal(self, error: Exception) -> bool:
         """Whether `error` is an HTTP error of Werkzeug below 500."""
@@ -95,7 +99,7 @@ class ViewVisit(Visit):
     @contextmanager
     def watching_session(self, _reads: InputReads) -> Iterator[None]:
         """Watch the session. If a hook has read that before, also watch `g`, where Flask-Login leaves the user."""
-        session = flask_session()
+        session = _session()
         if getattr(type(session), "accessed", True):  # this kind of session does not say whether it is read
             yield
             self.obstacle = READS_SESSION
@@ -145,6 +149,11 @@ def _add_default(_app: object, response: Response, **_: object) -> None:
     """Give a page its Cache-Control, unless the view or a hook has."""
     if _IS_PAGE in request.environ:
         response.headers.setdefault(*ASK_EACH_TIME)
+
+
+def _session() -> Any:
+    """The session of the current request. Reading `flask.session` would add "Vary: Cookie" to the response."""
+    return vars(flask_context())["_session"]
 
 
 def _reads_of_g() -> int:

@@ -11,7 +11,13 @@ from typing import Any, Final
 
 from crdtcache.contrib.responses.known_names import ADDRESS_HEADERS, is_neutral_header, is_plain_entry
 from crdtcache.contrib.responses.request_keys import PEER, cookie_input
-from crdtcache.loading.routes.request_reads import ALL_ATTRIBUTES, ALL_HEADERS, RequestReads, uncounted_vars
+from crdtcache.loading.routes.request_reads import (
+    ALL_ATTRIBUTES,
+    ALL_HEADERS,
+    header_reads_of,
+    reads_of,
+    uncounted_vars,
+)
 
 _BY_NAME: Final = ("__getitem__", "__contains__", "get", "getlist", "pop", "setdefault")
 _NOT_READING: Final = frozenset({"__class__", "__dict__", "update", *_BY_NAME})
@@ -46,11 +52,14 @@ class InputReads:
         request = self._request
         if hasattr(type(request), "cookies"):
             _ = request.cookies  # parsing them reads the whole header
-        reads = RequestReads(request)
+        headers = header_reads_of(request.headers)
+        attributes = reads_of(request)
+        headers_before = headers.copy()
+        attributes_before = attributes.copy()
         with self.watching_source(), self.watching_cookies():
             yield
-        self.attributes |= reads.attributes()
-        self.names |= reads.headers()
+        self.attributes.update(attributes - attributes_before)
+        self.names.update(headers - headers_before)
         for attribute in self.attributes:
             self.names.update(_BEHIND_ATTRIBUTE.get(attribute, ()))
             if is_neutral_header(header := attribute.replace("_", "-")):

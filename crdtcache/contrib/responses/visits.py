@@ -11,8 +11,10 @@ from crdtcache.contrib.responses.known_names import is_credential_header
 from crdtcache.contrib.responses.pages import Page
 from crdtcache.contrib.responses.request_keys import SESSION, Headers, KeyRule
 from crdtcache.loading.routes.request_reads import ALL_HEADERS
-from crdtcache.loading.routes.side_effects import State
 from crdtcache.loading.transactions import tracking
+
+type State = dict[str, object]
+"""Values that a route must leave as they are, because a hit would. Each is under the words that describe its change."""
 
 READS_SESSION: Final = "reads the session, which ignore= leaves out of its key; without that, each user has a page"
 STREAMS: Final = "streams its body"

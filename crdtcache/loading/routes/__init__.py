@@ -2,5 +2,5 @@
 from storing what belongs to one visitor.
 
 The rest serves `contrib.responses`, which caches whole pages. `find_view` finds the function behind a route.
-`request_reads` notices what a run reads, and `side_effects` what a hit would not repeat.
+`request_reads` notices what a run reads.
 """

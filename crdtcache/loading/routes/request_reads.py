@@ -28,24 +28,6 @@ _READS: Final = "_crdtcache_reads"
 _searched: Final[ContextVar[object]] = ContextVar("crdtcache_searched", default=None)
 
 
-class RequestReads:
-    """The attributes and headers of `request` that are read from now on."""
-
-    def __init__(self, request: Any) -> None:
-        self._headers = header_reads_of(request.headers)
-        self._attributes = reads_of(request)
-        self._headers_before = self._headers.copy()
-        self._attributes_before = self._attributes.copy()
-
-    def attributes(self) -> set[str]:
-        """The names of the attributes."""
-        return set(self._attributes - self._attributes_before)
-
-    def headers(self) -> set[str]:
-        """The names of the headers, in lower case."""
-        return set(self._headers - self._headers_before)
-
-
 def reads_of(request: Any) -> Counter[str]:
     """How often each attribute of `request` was read since the first call of this function for it."""
     return _counts_of(request, _counting)

@@ -11,8 +11,8 @@ from typing import Any, Final
 
 from crdtcache.cache.running import inside
 from crdtcache.cache.tenants import Tenants
+from crdtcache.loading.routes.find_view import flask_context
 from crdtcache.loading.routes.request_reads import reads_of, uncounted_vars
-from crdtcache.loading.routes.side_effects import flask_context
 
 #: Flask itself reads these attributes of the request for each template and URL.
 _OF_THE_ROUTE: Final = frozenset({"blueprint", "blueprints", "endpoint", "url_rule"})

@@ -18,7 +18,6 @@ import pytest
 
 from crdtcache.loading.refresh.caller_state import _OF_THE_REQUEST, variables
 from crdtcache.loading.routes.find_view import layers_of
-from crdtcache.loading.routes.side_effects import flask_effects, flask_session
 from crdtcache.values.attributes import derived_attributes
 from tests.extras import needed
 
@@ -125,16 +124,19 @@ def test_requests_headers_and_g_may_change_their_class():
 
 def test_flask_shows_its_session_and_its_callbacks():
     flask = needed("flask")
+    from crdtcache.contrib.responses.flask_visits import ViewVisit, _session
+
     app = flask.Flask(__name__)
     app.secret_key = "secret"
 
     def request():
         with app.test_request_context():
-            assert not flask_session().accessed
+            assert not _session().accessed
             flask.session["user"] = "ada"
             flask.after_this_request(lambda response: response)
-            assert flask_session().accessed
-            assert flask_effects() == {"changes the session": ("{'user': 'ada'}", True), "calls after_this_request": 1}
+            assert _session().accessed
+            state = ViewVisit(print, (), {}, flask.request, None).state()
+            assert state == {"changes the session": ("{'user': 'ada'}", True), "calls after_this_request": 1}
             return variables()
 
     of_refresh = contextvars.Context().run(request)

@@ -23,7 +23,8 @@ from starlette.middleware.sessions import SessionMiddleware
 
 from crdtcache import Node
 from crdtcache.contrib.responses import cached_response, cached_view
-from crdtcache.loading.functions.shown_results import ShownResults, Tie
+from crdtcache.loading.functions.shown_results import ShownResults
+from crdtcache.loading.runs import running
 from crdtcache.testing import FakeClock
 
 SEEDS = range(int(os.environ.get("RESPONSE_SEEDS", "1")))
@@ -276,5 +277,5 @@ def test_the_comparison_finds_a_user_whom_ignore_names():
 
 
 def test_the_comparison_finds_a_page_that_outlives_a_result(monkeypatch):
-    monkeypatch.setattr(ShownResults, "tie_page", lambda _: Tie())
+    monkeypatch.setattr(ShownResults, "tie_page", lambda _: running()[-1])
     assert compare("flask", 0)[0]
