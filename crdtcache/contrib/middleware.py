@@ -17,10 +17,9 @@ from typing import Any
 
 from crdtcache import NoAnswer, Node
 from crdtcache.config.times_and_sizes import Seconds, seconds
-from crdtcache.contrib._shared.body_end import BodyEnd
+from crdtcache.contrib._shared.first_use import all_nodes, nodes_of_framework
 from crdtcache.contrib._shared.probe_answer import PATH, UNCONFIRMED, answer, asks_for, checked_path
-from crdtcache.contrib._shared.request_writes import Nodes, Writes
-from crdtcache.contrib._shared.served_nodes import all_nodes, nodes_of_framework
+from crdtcache.contrib._shared.request_writes import BodyEnd, Nodes, Writes
 from crdtcache.timeouts import WAIT_S
 
 __all__ = ["CrdtCacheASGI", "CrdtCacheWSGI", "ReadYourWritesASGI", "ReadYourWritesWSGI"]

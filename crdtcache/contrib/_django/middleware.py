@@ -12,10 +12,9 @@ from django.utils.log import log_response
 
 from crdtcache import NoAnswer
 from crdtcache.contrib._django.aliases import join_all
-from crdtcache.contrib._shared.body_end import BodyEnd
+from crdtcache.contrib._shared.first_use import all_nodes, nodes_of_framework
 from crdtcache.contrib._shared.probe_answer import PATH, UNCONFIRMED, OwnResponse, answer
-from crdtcache.contrib._shared.request_writes import Nodes, Writes
-from crdtcache.contrib._shared.served_nodes import all_nodes, nodes_of_framework
+from crdtcache.contrib._shared.request_writes import BodyEnd, Nodes, Writes
 from crdtcache.process import request_scope
 from crdtcache.process.request_start import RequestStart
 from crdtcache.timeouts import WAIT_S

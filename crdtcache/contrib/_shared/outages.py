@@ -18,8 +18,6 @@ from crdtcache.cache.waiting_reads import WaitPolicy
 from crdtcache.config.times_and_sizes import span_ms
 from crdtcache.timeouts import ADAPTER_VALUE_S, OUTAGE_S
 
-__all__: list[str] = []
-
 OPTIONS: Final = ("OUTAGE_TIMEOUT", "RAISE_ON_OUTAGE")
 """The names in the settings of Django and Flask."""
 

@@ -22,7 +22,6 @@ class OwnResponse(NamedTuple):
 
     @property
     def headers(self) -> list[tuple[str, str]]:
-        """The headers of the response."""
         return [("content-type", "text/plain"), ("cache-control", "no-store"), ("content-length", str(len(self.body)))]
 
     def to_wsgi(self, environ: Request, start_response: Callable[..., Any]) -> Iterable[bytes]:
@@ -31,7 +30,6 @@ class OwnResponse(NamedTuple):
         return [] if environ.get("REQUEST_METHOD") == "HEAD" else [self.body]
 
     async def to_asgi(self, send: Callable[[dict[str, Any]], Awaitable[None]]) -> None:
-        """Send the response."""
         headers = [(name.encode(), text.encode()) for name, text in self.headers]
         await send({"type": "http.response.start", "status": self.status.value, "headers": headers})
         await send({"type": "http.response.body", "body": self.body})

@@ -13,7 +13,7 @@ import trio
 
 from crdtcache import ConfigError, Node
 from crdtcache.cli import recipes
-from crdtcache.contrib._shared import served_nodes
+from crdtcache.contrib._shared import first_use
 from crdtcache.contrib._shared.internals import started_nodes
 from crdtcache.contrib.probe import ProbeASGI, ProbeWSGI
 from tests.extras import needed
@@ -46,9 +46,9 @@ def asgi(path, /, state=None, root="", **options):
 def adapted(monkeypatch):
     nodes = []
     monkeypatch.delitem(sys.modules, "crdtcache.contrib._django.aliases", raising=False)  # of other tests
-    monkeypatch.setattr(served_nodes, "adapted_nodes", lambda: [*nodes])
+    monkeypatch.setattr(first_use, "adapted_nodes", lambda: [*nodes])
     earlier = started_nodes()
-    monkeypatch.setattr(served_nodes, "started_nodes", lambda: [n for n in started_nodes() if n not in earlier])
+    monkeypatch.setattr(first_use, "started_nodes", lambda: [n for n in started_nodes() if n not in earlier])
     yield nodes
     for node in nodes:
         node.close(1)
