@@ -76,8 +76,6 @@ class ReadYourWritesASGI:
 class _Sender:
     """Sends the messages of one ASGI response. It waits for `writes` before the headers, and before a stream ends."""
 
-    __slots__ = ("_end", "_send", "_streams", "_writes", "held", "refusal")
-
     def __init__(self, send: _Send, writes: Writes) -> None:
         self._send = send
         self._writes = writes
@@ -163,8 +161,6 @@ class _HeldStart:
 
     WSGI's own way is a second call with `exc_info`. But gunicorn then sends the headers of both calls.
     """
-
-    __slots__ = ("_held", "_start_response", "_write", "end", "is_released")
 
     def __init__(self, start_response: Callable[..., Any]) -> None:
         self._start_response = start_response

@@ -24,7 +24,7 @@ class AliasKeys:
         #: How the keys of `version` begin.
         self.beginning = self._beginning_of(version)
         #: How the keys of all versions begin.
-        self.stem = _common_beginning([self._beginning_of(1), self._beginning_of(2)])
+        self.stem = common_beginning([self._beginning_of(1), self._beginning_of(2)])
         if not self.beginning:
             raise ConfigError(
                 "clear() cannot tell the keys of this alias from others, because its KEY_FUNCTION gives them no common "
@@ -32,7 +32,7 @@ class AliasKeys:
             )
 
     def _beginning_of(self, version: int) -> str:
-        return _common_beginning([self._make_key(key, version) for key in _PROBES])
+        return common_beginning([self._make_key(key, version) for key in _PROBES])
 
     def owns(self, key: str) -> bool:
         """Whether `key`, which begins with `stem`, is the alias's key for any version."""
@@ -46,6 +46,6 @@ class AliasKeys:
         return number is not None and key.startswith(self._beginning_of(int(number[0])))
 
 
-def _common_beginning(keys: list[str]) -> str:
+def common_beginning(keys: list[str]) -> str:
     alike = takewhile(lambda letters: len({*letters}) == 1, zip(*keys, strict=False))
     return keys[0][: len([*alike])]

@@ -10,8 +10,6 @@ from crdtcache.config.env_and_url import READABLE, is_literal_folder
 from crdtcache.config.times_and_sizes import bare
 from crdtcache.errors import ConfigError
 
-__all__: list[str] = []
-
 
 def _time_or_switch(text: str) -> str | bool | None:
     with suppress(ValueError):

@@ -12,7 +12,6 @@ import re
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
-from itertools import takewhile
 from operator import methodcaller
 from typing import Any, Final
 
@@ -27,6 +26,7 @@ from crdtcache import ConfigError, Node
 from crdtcache.config.secrecy import hides_secrets
 from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.contrib._django.aliases import namespace_of
+from crdtcache.contrib._django.own_keys import common_beginning
 from crdtcache.contrib._shared.first_use import FirstUse
 from crdtcache.contrib.bridge.both import DualWriter, introduce, reads_redis
 from crdtcache.contrib.bridge.evidence import DEFAULT_SHARE, share_of
@@ -61,8 +61,7 @@ class Bridge(BaseCache):
                 raise ConfigError(f"a bridge in CACHES needs the same {setting} as its REDIS has")
         # Find the prefix that all stored keys of this cache share, by comparing eight sample keys. It is used only if
         # it begins with KEY_PREFIX, because another beginning may depend on the request, as in django-tenants.
-        columns = zip(*(self.make_key(key, version) for version, key in enumerate("abcdefgh")), strict=False)
-        common = "".join(column[0] for column in takewhile(lambda column: len(set(column)) == 1, columns))
+        common = common_beginning([self.make_key(key, version) for version, key in enumerate("abcdefgh")])
         self._prefix = common if common.startswith(f"{self.key_prefix}:") else ""
         ours = CrdtCache(location, params)
         namespace = namespace_of(params.get("OPTIONS", {}))

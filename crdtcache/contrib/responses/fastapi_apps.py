@@ -28,8 +28,6 @@ _DEFAULT: Final = tuple(text.encode() for text in ASK_EACH_TIME)
 class _PageSender:
     """Sends the answer to one request."""
 
-    __slots__ = ("_send", "first_state", "is_page", "reads", "watches")
-
     def __init__(self, scope: Scope, send: Send) -> None:
         self._send: Callable[[Message], Awaitable[None]] = send
         self.is_page = False

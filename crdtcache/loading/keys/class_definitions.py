@@ -178,7 +178,7 @@ class _Definition:
         if kind is FunctionType:
             return self._of_function(value)
         origin = typing.get_origin(value)
-        if origin in (typing.Union, UnionType):
+        if origin is UnionType:
             return "union", self._of(sorted(typing.get_args(value), key=_without_addresses))
         if origin is not None:
             return self._of(origin), self._of(typing.get_args(value))
@@ -186,7 +186,7 @@ class _Definition:
             return "set", self._of(sorted(value, key=_without_addresses))
         if issubclass(kind, list | tuple):
             return kind.__name__, [*map(self._of, value)]
-        if (content := _content(value)) is not _NO_CONTENT:
+        if (content := _content(value)) is not None:
             return self._of(kind), self._of(content)
         self.unknown.append((self._attribute, weak(value)))
         return kind.__name__
@@ -239,11 +239,8 @@ def _is_written_in(kind: type, method: object) -> bool:
     return function.__code__.co_qualname.startswith(f"{kind.__qualname__}.")
 
 
-_NO_CONTENT: Final = object()
-
-
 def _content(value: Any) -> object:
-    """What tells `value` from other objects of its class. `_NO_CONTENT` if that is not known."""
+    """What tells `value` from other objects of its class. None if that is not known."""
     kind = type(value)
     package = str(kind.__module__).partition(".")[0]
     if isinstance(wrapped := inspect.getattr_static(value, "__wrapped__", None), FunctionType):  # such as a cached one
@@ -268,4 +265,4 @@ def _content(value: Any) -> object:
         return value.annotation, value.required, value.field_info, value.pre_validators, value.post_validators
     if hasattr(kind, "__repr_args__"):  # the models and the descriptions of fields of pydantic
         return list(value.__repr_args__())
-    return _NO_CONTENT
+    return None

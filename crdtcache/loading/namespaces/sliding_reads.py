@@ -28,8 +28,6 @@ class ReadExtension:
     Raises `ConfigError` if the namespace has no `ttl`, or has a `stale_ttl`.
     """
 
-    __slots__ = ("_achange", "_aread", "_cache", "_sliding", "_ttl_ms", "written_ttl")
-
     def __init__(self, cache: LoaderApi, achange: AsyncChange, ttl: Seconds | Default | None, stale_ms: int) -> None:
         self._cache, self._sliding, self._aread, self._achange = cache, cache.sliding, cache.aread, achange
         self._ttl_ms = cache.converter.ttl_ms if ttl is DEFAULT else cache.converter.expiry(ttl, None, 0)
