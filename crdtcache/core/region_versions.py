@@ -6,13 +6,12 @@
 An answer has no value, so a regional value stays in its region.
 """
 
-from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple
 
 from crdtcache.core.entry import DEAD, EXPIRES, LOADING, ORIGIN, STAMP, STATE, Key, version_of
 from crdtcache.core.link_state import Link
-from crdtcache.core.map.lwwmap import LWWMap
-from crdtcache.core.wire.messages import AskVersion, Message, TellVersion
+from crdtcache.core.replica_state import ReplicaState
+from crdtcache.core.wire.messages import AskVersion, TellVersion
 from crdtcache.core.wire.regional import regional_key
 
 _MOST_QUESTIONS: Final = 64  # callers may have abandoned the older ones
@@ -47,40 +46,36 @@ class Question:
 
 
 class RegionVersions:
-    """Asks and answers for one replica in `region`."""
+    """Asks and answers for one replica."""
 
-    def __init__(
-        self, lwwmap: LWWMap, region: str, links: Mapping[int, Link], send: Callable[[Link, Message], None]
-    ) -> None:
-        self._map = lwwmap
-        self._region = region
-        self._links = links
-        self._send = send
+    def __init__(self, state: ReplicaState) -> None:
+        self._state = state
+        self._map = state.map
         self._asked = 0
         self._questions: dict[int, Question] = {}
 
     def ask(self, key: Key) -> Question:
         """Send the question to all ready members of other regions."""
-        far = [link for link in self._links.values() if link.is_ready and link.hello.region != self._region]
+        far = [link for link in self._state.links.values() if link.is_ready and link.is_paced]
         question = Question({link.hello.region for link in far})
         self._asked += 1
         self._questions[self._asked] = question
         self._questions.pop(self._asked - _MOST_QUESTIONS, None)
         for link in far:
-            self._send(link, AskVersion(self._asked, key))
+            self._state.send(link, AskVersion(self._asked, key))
         return question
 
     def take(self, link: Link, message: AskVersion | TellVersion) -> None:
         """Answer a question, or note an answer."""
         if isinstance(message, AskVersion):
-            self._send(link, self._answer(message))
+            self._state.send(link, self._answer(message))
         elif (question := self._questions.get(message.number)) is not None:
             region = link.hello.region
             question.answers.setdefault(region, RegionVersion(region, link.hello.name, *message[1:]))
 
     def _answer(self, question: AskVersion) -> TellVersion:
         table = self._map.table
-        own_key = regional_key(self._region, question.key)
+        own_key = regional_key(self._state.region, question.key)
         is_regional = own_key in table.entries
         key = own_key if is_regional else question.key
         entry = table.sums.get(key) or table.entries.get(key)

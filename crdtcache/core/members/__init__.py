@@ -9,6 +9,7 @@ families            the IPv4 and IPv6 addresses of one name
 handlers            which members take a share of the events
 clock_correction    corrects a wrong clock by those of the peers
 readiness           when a new replica may take traffic
+awaited_writes      whether the writes that it needs for that have come
 outlived            gives up an old folder if the hosts that outlived it have lost theirs
 pauses              catches up after the process was frozen
 out_of_sync         tells the region not to wait for this replica's acks

@@ -14,7 +14,7 @@ import trio
 
 from crdtcache.config.security import new_secret
 from crdtcache.core.members import readiness
-from crdtcache.core.spread.awaited_writes import AwaitedWrites
+from crdtcache.core.members.awaited_writes import AwaitedWrites
 from crdtcache.errors import ConfigError, JoinRefused, WouldBlock
 from crdtcache.network.connecting import tcp_sockets
 from crdtcache.network.driver import Driver

@@ -11,8 +11,8 @@ import pytest
 
 from crdtcache import JoinRefused, Node, Tuning
 from crdtcache.config.security import new_secret
+from crdtcache.core.members.awaited_writes import AwaitedWrites
 from crdtcache.core.report import Report
-from crdtcache.core.spread.awaited_writes import AwaitedWrites
 from crdtcache.timeouts import TIMEOUTS
 from tests.ports import free_port
 from tests.system.runtime.support import Relay

@@ -16,7 +16,7 @@ from sim.engine.manual import World
 def test_a_joiner_waits_for_later_writes_only_for_half_a_minute(monkeypatch):
     world = World("ab")
     joining = world["b"].joining
-    monkeypatch.setattr(joining, "_has_all", lambda *_: False)  # as under steady writes
+    monkeypatch.setattr(joining._awaited, "has_all", lambda _, late: False)  # as under steady writes
     joining.begin()
     world["b"].links.learn_seeds(["a:2738"], world.reading("b"))
     world.link("b", "a")
@@ -70,8 +70,8 @@ def test_a_refused_replica_hopes_while_a_seed_has_not_answered():
 def test_a_bootstrap_that_takes_longer_than_half_a_minute_is_awaited(monkeypatch):
     world = World("ab")
     joining = world["b"].joining
-    monkeypatch.setattr(joining, "_has_all", lambda *_: False)
-    monkeypatch.setattr(joining, "_missing", lambda: lambda _: False)
+    monkeypatch.setattr(joining._awaited, "has_all", lambda _, late: False)
+    monkeypatch.setattr(joining._awaited, "missing", lambda: lambda _: False)
     joining.begin()
     world["b"].links.learn_seeds(["a:2738"], world.reading("b"))
     world.link("b", "a")
