@@ -56,7 +56,7 @@ class RegionVersions:
 
     def ask(self, key: Key) -> Question:
         """Send the question to all ready members of other regions."""
-        far = [link for link in self._state.links.values() if link.is_ready and link.is_paced]
+        far = [link for link in self._state.links.values() if link.is_ready and link.is_far]
         question = Question({link.hello.region for link in far})
         self._asked += 1
         self._questions[self._asked] = question

@@ -56,7 +56,7 @@ class AwaitedWrites:
 
     def missing_nearby(self) -> Callable[[Reading], bool]:
         """As `missing`, for the writes that members of this region have. It awaits no backlog of another region."""
-        near = [link for link in self._links.values() if link.hello.region == self._state.region]
+        near = [link for link in self._links.values() if not link.is_far]
         named = {}
         for origin, target in self._state.gaps.targets().items():
             nearby = max((link.frontiers.get(origin, 0) for link in near), default=0)
