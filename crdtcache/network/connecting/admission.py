@@ -10,6 +10,7 @@ import weakref
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection
 from contextlib import AbstractContextManager, suppress
+from dataclasses import dataclass, field
 from functools import partial
 from typing import NamedTuple
 
@@ -28,7 +29,7 @@ from crdtcache.network.security.hello import FOREIGN, WRONG_SECRET, NotAPeer, Re
 from crdtcache.process.clocks import TimeSource
 from crdtcache.process.platforms import open_files
 from crdtcache.telemetry.condition_reports import PASSING_S, Conditions
-from crdtcache.tuning import LARGEST_FRAME, Tuning
+from crdtcache.tuning import LARGEST_FRAME
 
 _MOST_STRANGERS = 128
 # When too many handshakes are pending, the address with the most loses one. The count of an address from which a member
@@ -48,16 +49,14 @@ _HANDSHAKE_FACTOR = 3
 _log = logging.getLogger("crdtcache")
 
 
+@dataclass(slots=True, eq=False)
 class Stranger:
     """A connection that has not completed its handshake. Cancelling `scope` closes it."""
 
-    __slots__ = ("failed", "scope", "source", "spoke")
-
-    def __init__(self, source: str) -> None:
-        self.source = source
-        self.scope = trio.CancelScope()
-        self.spoke = False  # its first bytes were those of a node of this cluster
-        self.failed = False  # its handshake has failed, and `hold` keeps it waiting
+    source: str
+    scope: trio.CancelScope = field(default_factory=trio.CancelScope)
+    spoke: bool = False  # its first bytes were those of a node of this cluster
+    failed: bool = False  # its handshake has failed, and `hold` keeps it waiting
 
 
 class Strangers:
@@ -133,40 +132,24 @@ class Admitted(NamedTuple):
     hello: Hello
 
 
+@dataclass(eq=False, repr=False)
 class Admission:
-    """Runs the handshakes of one node. Belongs to the thread of the driver.
+    """Runs the handshakes of one node. Belongs to the thread of the driver."""
 
-    `met` is called with each connection before this node sends its HELLO, whose address may come from that connection.
-    `connect` opens another connection to an address, or returns why it cannot. `compress` is the argument of `Node`.
-    """
-
-    def __init__(
-        self,
-        replica: Replica,
-        lock: AbstractContextManager[object],
-        clock: TimeSource,
-        credentials: CredentialSource,
-        tuning: Tuning,
-        conditions: Conditions,
-        met: Callable[[trio.abc.Stream], None],
-        connect: Callable[[str], Awaitable[trio.abc.Stream | str]],
-        *,
-        compress: bool,
-    ) -> None:
-        self.refused: dict[str, str] = {}  # the reason of each refusal, by the dialled address
-        # the open connections on which a handshake has begun
-        self.streams: weakref.WeakSet[trio.abc.Stream] = weakref.WeakSet()
-        self.strangers = Strangers()
-        self._replica = replica
-        self._lock = lock
-        self._clock = clock
-        self._credentials = credentials
-        self._tuning = tuning
-        self._conditions = conditions
-        self._met = met
-        self._connect = connect
-        self._compress = compress
-        self._failures = 0  # the number of failed handshakes on accepted connections
+    _replica: Replica
+    _lock: AbstractContextManager[object]
+    _clock: TimeSource
+    _credentials: CredentialSource
+    _conditions: Conditions
+    # Called with each connection before this node sends its HELLO, whose address may come from that connection.
+    _met: Callable[[trio.abc.Stream], None]
+    _connect: Callable[[str], Awaitable[trio.abc.Stream | str]]  # opens another connection, or returns why it cannot
+    _compress: bool  # the argument of `Node`
+    refused: dict[str, str] = field(default_factory=dict)  # the reason of each refusal, by the dialled address
+    # The open connections on which a handshake has begun.
+    streams: weakref.WeakSet[trio.abc.Stream] = field(default_factory=weakref.WeakSet)
+    strangers: Strangers = field(default_factory=Strangers)
+    _failures: int = 0  # the number of failed handshakes on accepted connections
 
     def _hello(self, stream: trio.abc.Stream, calling: str | None = None) -> Hello:
         """The HELLO of this node on a connection, with the time. `calling`: the address that was dialled."""
@@ -181,7 +164,7 @@ class Admission:
 
     def _handshake_s(self, address: str, usual_ms: int) -> float:
         """How long a handshake at `address` may take. It has two round trips, so it grows twice as fast as a dial."""
-        return (usual_ms - 2 * self._tuning.dial_timeout_ms) / 1_000 + 2 * self.dial_s(address)
+        return (usual_ms - 2 * self._replica.tuning.dial_timeout_ms) / 1_000 + 2 * self.dial_s(address)
 
     async def call(self, stream: trio.abc.Stream, address: str, advice: Callable[[], str]) -> Admitted | str:
         """Run the handshake with the dialled `address`.
@@ -194,7 +177,7 @@ class Admission:
             self._check_use(address)
             return self._hello(connection, address)
 
-        limit_s = self._handshake_s(address, _HANDSHAKE_FACTOR * self._tuning.silent_ms)
+        limit_s = self._handshake_s(address, _HANDSHAKE_FACTOR * self._replica.tuning.silent_ms)
         admitted: Admitted | str = f"no handshake within {limit_s:g} s"
         try:
             self._check_use(address)
@@ -269,7 +252,7 @@ class Admission:
             return self._hello(connection)._replace(origin=0)
 
         # Allow seconds for the answer, because the other node may be overloaded, as with forty workers on two cores.
-        limit_s = self._handshake_s(address, self._tuning.silent_ms)
+        limit_s = self._handshake_s(address, self._replica.tuning.silent_ms)
         with trio.move_on_after(limit_s), suppress(NotAPeer, LinkLost, Refused):
             link, _, hello = await self._knock(stream, address, introduce, FOREIGN if quietly else [])
             await link.close()
@@ -293,14 +276,15 @@ class Admission:
     async def answer(self, stream: trio.abc.Stream, stranger: Stranger) -> Admitted | None:
         """Run the handshake on an accepted connection. None if the caller is no member; it is then disconnected."""
         admitted, failure = None, ""
+        silent_s = self._replica.tuning.silent_ms / 1_000
         self.streams.add(stream)
         try:
-            stranger.scope.deadline = trio.current_time() + self._tuning.silent_ms / 1_000
+            stranger.scope.deadline = trio.current_time() + silent_s
             with stranger.scope:
                 try:
                     credentials = await check_opening(stream, self._own())
                     stranger.spoke = True
-                    stranger.scope.deadline = trio.current_time() + _HANDSHAKE_FACTOR * self._tuning.silent_ms / 1_000
+                    stranger.scope.deadline = trio.current_time() + _HANDSHAKE_FACTOR * silent_s
                     admitted = await self._welcome(stream, stranger.source, credentials)
                 except Refused as refused:
                     failure = "" if refused.is_expected else refused.reason

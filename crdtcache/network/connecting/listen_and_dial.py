@@ -111,16 +111,7 @@ class Listener:
     def _new_admission(self) -> Admission:
         credentials = self._credentials or (lambda: without_secret(insecure=not self._exposed))
         calls = self._learn_own_address, self._connect
-        return Admission(
-            self._replica,
-            self._lock,
-            self._clock,
-            credentials,
-            self._tuning,
-            self.conditions,
-            *calls,
-            compress=self._compress,
-        )
+        return Admission(self._replica, self._lock, self._clock, credentials, self.conditions, *calls, self._compress)
 
     async def _connect(self, address: str) -> trio.abc.Stream | str:
         limiter = self._limiters.setdefault(address, trio.CapacityLimiter(_MOST_RESOLVERS))
@@ -318,14 +309,10 @@ class Listener:
 
     def renewed(self) -> Listener:
         """Return a copy of this listener for a restart, so that leftover tasks of the old run cannot change it."""
-        new = copy.copy(self)
-        new.reset()
+        new: Listener = copy.copy(self)
+        new._nursery = None
+        new._admission = new._new_admission()
         return new
-
-    def reset(self) -> None:
-        """Forget the connections of the last run."""
-        self._nursery = None
-        self._admission = self._new_admission()
 
     def call(self, address: str) -> None:
         """Dial `address` once. A new link goes to `on_link`, and a failure is reported to the core."""
