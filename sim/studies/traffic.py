@@ -12,7 +12,7 @@ from statistics import median
 from typing import NamedTuple
 
 from crdtcache.core.events import Change
-from crdtcache.core.spread.topology import Receiver, Topology, group_of
+from crdtcache.core.spread.topology import Topology, group_of
 from crdtcache.core.wire.frames import Limits, decode
 from crdtcache.core.wire.messages import Delta, MemberRecord
 from crdtcache.testing.engine.network import Endpoint, TcpConnection
@@ -201,15 +201,13 @@ def with_dead(nodes: int, seed: int = 1) -> list[Dead]:
     meet_ms = _meet_ms(nodes)
     world, arrivals = _world(nodes, seed, [])
     world.engine.run(meet_ms * MS)
-    places = {
-        n.replica.origin: (n, Receiver(n.replica.origin, n.machine.region_name)) for n in world.nodes if n.replica
-    }
+    places = {n.replica.origin: (n, n.machine.region_name) for n in world.nodes if n.replica}
     rng = random.Random(seed)
     chief, _ = places[rng.choice(list(places))]
     assert chief.replica is not None
     group = group_of(chief.replica.origin)
     spread = Topology(chief.replica.origin, chief.machine.region_name, chief.tuning.star_members, chief.tuning.fan_out)
-    spread.see(place for _, place in places.values())
+    spread.see({origin: region for origin, (_, region) in places.items()})
     # The gateway of each other region; and as many more at random.
     dead = {places[spread.order(f"r{r}", group)[0]][0].index: None for r in range(len(WORLD_MS)) if r != chief.region}
     writers = [n for o, (n, _) in places.items() if group_of(o) == group and n.index not in dead]

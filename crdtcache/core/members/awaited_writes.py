@@ -31,13 +31,13 @@ class AwaitedWrites:
         Large values from before this process started, and the writes of pruned origins, must have arrived too. `late`
         waives these two conditions, for a replica that has already waited long.
         """
-        context, full = self._map.context, self._links.values()
+        context, links = self._map.context, self._links.values()
         if not self.caught_up():
             return False
         if late:
             return True
         # A peer that has pruned the frontier of a writer does not name its writes. They come with the first repair.
-        if any(link.hello.origin not in context.frontier or link.prune_point > context.prune_point for link in full):
+        if any(link.hello.origin not in context.frontier or link.prune_point > context.prune_point for link in links):
             return False
         started = (self._state.detector.own.generation + 1 << COUNTER_BITS) - 1
         return not self._fetches_large_value(started, reading.mono_ns)

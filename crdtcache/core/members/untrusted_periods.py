@@ -18,7 +18,7 @@ class UntrustedPeriods:
     >>> untrusted.add([(50, 60), (10, 20), (15, 30)])
     >>> untrusted.periods, untrusted.all_until_ms
     (((10, 30), (50, 60)), 0)
-    >>> untrusted.add_all_until(40)
+    >>> untrusted.add([(0, 40)])
     >>> untrusted.periods, untrusted.all_until_ms
     (((0, 40), (50, 60)), 40)
     """
@@ -30,10 +30,6 @@ class UntrustedPeriods:
     def all_until_ms(self) -> int:
         """The time up to which every value is untrusted, or 0."""
         return next((end for start, end in self.periods if start == 0), 0)
-
-    def add_all_until(self, end_ms: int) -> None:
-        """Distrust every value up to this time."""
-        self.add([(0, end_ms)])
 
     def add(self, periods: Iterable[tuple[int, int]]) -> None:
         """Add periods. If there are too many, the oldest are joined with the time between them."""

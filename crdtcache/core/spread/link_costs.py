@@ -19,7 +19,7 @@ detected by a cumulative sum of log-likelihood ratios (CUSUM; Page, 1954).
 """
 
 import math
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Iterable
 from enum import Enum, auto
 from typing import Final
@@ -192,7 +192,7 @@ class LinkCosts:
     def __init__(self, state: ReplicaState) -> None:
         self._state = state
         self._costs: dict[int, LinkCost] = {}  # by member
-        self._losses: dict[str, _RegionLoss] = {}
+        self._losses: defaultdict[str, _RegionLoss] = defaultdict(_RegionLoss)
         self._own_stalls = _Peak(_RECENT_NS)
         self._penalty_ms = state.tuning.keepalive_ms
         self._interval_ns = state.tuning.keepalive_ms * MS * 3 // 4
@@ -254,7 +254,7 @@ class LinkCosts:
 
     def _weigh(self, cost: LinkCost, jump_ms: int, now_ns: int) -> bool:
         """Count a frame as timely or as lost. Returns whether its link has just turned lossy."""
-        loss = self._loss_of(cost.region)
+        loss = self._losses[cost.region]
         is_in_stall = now_ns - loss.stall_ns < _SAME_STALL_NS
         if jump_ms < _JUMP_MS:
             loss.share -= loss.share / _SHARE_FRAMES
@@ -283,23 +283,18 @@ class LinkCosts:
         usual = min(_BAD_LOSS, max(_GOOD_LOSS, elsewhere))
         return math.log(_BAD_LOSS / usual) / math.log(_BAD_LOSS / _GOOD_LOSS)
 
-    def _loss_of(self, region: str) -> _RegionLoss:
-        if region not in self._losses:
-            self._losses[region] = _RegionLoss()
-        return self._losses[region]
-
     def _costs_in(self, region: str) -> list[LinkCost]:
         return [self.of(link) for link in self._state.links.values() if link.hello.region == region]
 
     def _begin_evidence(self, region: str, now_ns: int) -> None:
         """At the first sign of loss, forget which members were timely, because their links may just have turned bad."""
-        if self._loss_of(region).is_calm(now_ns):
+        if self._losses[region].is_calm(now_ns):
             for cost in self._costs_in(region):
                 cost.timely_run = 0
 
     def _judge_lossy(self, region: str, now_ns: int) -> bool:
         """Let the links to `region` count as lossy, except those that have proved timely. Returns whether all do."""
-        self._loss_of(region).judged_ns = now_ns
+        self._losses[region].judged_ns = now_ns
         costs = self._costs_in(region)
         lossy = [cost for cost in costs if cost.timely_run < _CLEAN_RUN]
         for cost in lossy:
@@ -375,4 +370,5 @@ class LinkCosts:
             if member is None or (member.link is None and now_ns - member.lost_ns > _FORGET_NS):
                 del self._costs[origin]
         regions = {cost.region for cost in self._costs.values()}
-        self._losses = {region: loss for region, loss in self._losses.items() if region in regions}
+        for region in [region for region in self._losses if region not in regions]:
+            del self._losses[region]

@@ -11,7 +11,6 @@ all other regional values. The entry remains as a ghost without size and hash, s
 regions.
 
 Decision: the default receiver has no region. So a sender that forgets the argument withholds a value, and leaks none.
-Processes of releases before this rule count as having no region, because they would pass the values on.
 """
 
 from collections.abc import Sequence

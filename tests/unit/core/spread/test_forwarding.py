@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from crdtcache.core.spread.topology import Receiver, Topology, group_of
+from crdtcache.core.spread.topology import Topology, group_of
 from crdtcache.core.wire.frames import Limits, decode
 from crdtcache.core.wire.messages import Ack, Delta
 from sim.engine.manual import FAST, World
@@ -26,8 +26,8 @@ def regions(*sizes: int) -> World:
 def order(world: World, region: str, writer: str) -> list[str]:
     """The members of a region, as the writes of `writer` come to them."""
     names = {replica.origin: name for name, replica in world.nodes.items()}
-    places = [Receiver(replica.origin, replica.profile.region) for replica in world.nodes.values()]
-    spread = Topology(next(place.origin for place in places if place.region == region), region, 3, 2)
+    places = {replica.origin: replica.profile.region for replica in world.nodes.values()}
+    spread = Topology(next(origin for origin in places if places[origin] == region), region, 3, 2)
     spread.see(places)
     return [names[o] for o in spread.order(region, group_of(world[writer].origin)) if names[o] != writer]
 
