@@ -6,8 +6,7 @@ from itertools import count
 import pytest
 
 from crdtcache.core.entry import EXPIRES, Version
-from crdtcache.core.members.control_link import JoinStage
-from crdtcache.core.wire.messages import Progress
+from crdtcache.core.wire.messages import JoinStage, Progress
 from sim.engine.manual import FAST, HOUR_MS, MS, World
 from tests.protocol.repairs import watched
 

@@ -2,7 +2,6 @@
 
 member_list         what is known of each member
 failure_detector    decides who is alive, suspect or down; its timeouts are in `crdtcache.tuning`
-control_link        the handshake and the control messages of one connection
 address_directory   which member is at which address
 redial              when to connect to which address; `crdtcache.network` carries that out
 families            the IPv4 and IPv6 addresses of one name

@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 
 from crdtcache.core.clock import MS
-from crdtcache.core.members.control_link import ControlLink
+from crdtcache.core.link_state import Link
 
 _MOST_OPEN = 8  # a link with so many unanswered probes gets no further one
 
@@ -14,7 +14,7 @@ _MOST_OPEN = 8  # a link with so many unanswered probes gets no further one
 class _Samples:
     """The open probes and the measured round trips of one link, from which its mean delay is taken."""
 
-    link: ControlLink
+    link: Link
     open: deque[tuple[int, int]] = field(default_factory=deque)  # the number and the time of each unanswered probe
     delays_ns: list[int] = field(default_factory=list)
 
@@ -33,7 +33,7 @@ class DelayMeter:
     def __init__(self) -> None:
         self._samples: dict[int, _Samples] = {}
 
-    def probe(self, links: Iterable[ControlLink], due_ns: int) -> None:
+    def probe(self, links: Iterable[Link], due_ns: int) -> None:
         """Probe `links`, and forget all others. The time counts from `due_ns`, so it includes an own stall."""
         self._samples = {link.number: self._samples.get(link.number) or _Samples(link) for link in links}
         for samples in self._samples.values():

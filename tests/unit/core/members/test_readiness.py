@@ -5,8 +5,8 @@ from itertools import combinations
 import pytest
 
 from crdtcache.core.clock import COUNTER_BITS
-from crdtcache.core.members.control_link import JoinStage
 from crdtcache.core.members.redial import IN_VAIN_MS
+from crdtcache.core.wire.messages import JoinStage
 from crdtcache.runtime.views.replica_conditions import search_of
 from crdtcache.storage.change_log.disk_format import decode_accounted, encode_accounted
 from crdtcache.tuning import Tuning
