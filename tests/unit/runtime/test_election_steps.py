@@ -4,7 +4,7 @@ import pytest
 
 from crdtcache import Node
 from crdtcache.cache.interfaces.cluster_view import Readiness, Terms
-from crdtcache.runtime.waits.confirmed_add import ForFollower
+from crdtcache.runtime.waits.confirmed_add import ElectionForFollower
 from crdtcache.runtime.waits.wait_replicated import AckWait
 from tests.memory import MemoryCluster
 
@@ -289,9 +289,10 @@ def test_a_job_is_taken_back_if_a_region_is_lost_after_its_acks(pair, monkeypatc
 
 
 @pytest.mark.parametrize(("base", "reply"), [(0, True), (1_000, 1_000)])
-def test_a_follower_that_has_won_learns_the_base_of_the_fencing_tokens(base, reply):
+def test_a_follower_that_has_won_learns_the_base_of_the_fencing_tokens(base, reply, monkeypatch):
+    monkeypatch.setattr("crdtcache.runtime.views.replica_view.Election", ElectionForFollower)
     with Node(listen=None, control=False) as node:
         replica = replica_of(node)
         replica.operations.fencing.raise_base(base)
-        result = ForFollower(propose(node, "mine", PINNED), replica).result()
+        result = propose(node, "mine", PINNED).result()
     assert (result, type(result)) == (reply, type(reply))
