@@ -11,7 +11,7 @@ from contextlib import nullcontext
 from pathlib import Path
 
 from crdtcache.core.entry import COUNT, EXPIRES, STATE, Entry, Key, is_own_tag, is_pinned, is_session
-from crdtcache.core.full_cache.older_sessions import is_older_session
+from crdtcache.core.full_cache.session_flags import is_older_session
 from crdtcache.core.map.internal_keys import is_tag
 from crdtcache.core.order import Write, kind_of_write
 from crdtcache.storage.backup.contents import BackupKeys

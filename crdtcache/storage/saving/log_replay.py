@@ -181,9 +181,11 @@ class Replay:
             adopted = persistence.account(saved, whole=self._whole)
             if saved is not None:
                 persistence.watch_if_outlived(saved, self._clock.reading())
-            if saved is not None and not saved.origin:  # releases up to 0.8.0 save none
+            is_older = saved is not None and not saved.origin  # releases up to 0.8.0 save none
+            if is_older:
                 persistence.note_older_tags(self._clock.reading())
-        self._flag_older_sessions()
+        if is_older:
+            self._flag_older_sessions()
         if not self._whole:
             raise Unreadable("a part of it is damaged")
         if self._read_rows:
@@ -191,12 +193,13 @@ class Replay:
         return adopted and continues and survey.changes <= _OVERGROWN * survey.keys + _FEW_CHANGES
 
     def _flag_older_sessions(self) -> None:
-        has_more = True
-        while has_more:
+        with self._lock:
+            keys = self._replica.table.snapshot(by_use=True)
+        while True:
             with self._lock:
-                has_more = self._replica.persistence.flag_older_sessions(self._clock.reading())
-            if has_more:
-                self._after_step("looking for the sessions of an earlier release")
+                if not self._replica.persistence.flag_older_sessions(keys, self._clock.reading()):
+                    return
+            self._after_step("looking for the sessions of an earlier release")
 
     def _survey_row(self, survey: _Survey, number: int, data: bytes) -> bool:
         self.rows.add(row := xxh3_64_intdigest(data, seed=number))
