@@ -8,6 +8,6 @@
 - There is room again: `refetch` gets values back.
 - A session is stored: `session_flags` has all replicas keep it.
 - A replica leaves: `handover` waits for a successor. Its hot values go from `drain_sender` to `drain_receiver`, by
-  their `last_use`; `drain` joins the two.
+  their `last_use`.
 - A replica joins with an empty disk: `warm_up` copies the evicted values.
 """
