@@ -1,6 +1,7 @@
 """A saved value is stored after its commit and checked a second later, and a cancelled writer invalidates again."""
 
 import asyncio
+import threading
 from types import SimpleNamespace
 
 import pytest
@@ -24,8 +25,13 @@ class Due(list):
 
 @pytest.fixture
 def due(monkeypatch):
+    def note(call):
+        # That thread may still repeat the invalidations of a writer that an earlier test has cancelled.
+        if threading.current_thread().name != "crdtcache rechecks":
+            calls.append(call)
+
     calls = Due()
-    monkeypatch.setattr(after_commit, "later", calls.append)
+    monkeypatch.setattr(after_commit, "later", note)
     yield calls
     after_commit.last_saves.clear()
 
