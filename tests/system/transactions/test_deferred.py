@@ -13,6 +13,7 @@ from crdtcache import MISSING, ConfigError, Node
 from crdtcache.loading.transactions.after_commit import Saving
 from crdtcache.loading.transactions.tracking import Transaction
 from crdtcache.testing import LocalCluster
+from tests import delayed_calls
 from tests.extras import needed
 
 
@@ -113,7 +114,7 @@ def test_no_other_caller_is_given_a_result_from_inside_a_transaction(cache):
 
 def test_a_load_on_another_node_that_began_before_the_commit_does_not_stay(monkeypatch):
     rechecks = []
-    monkeypatch.setattr("crdtcache.loading.transactions.after_commit.later", rechecks.append)
+    delayed_calls.catch(monkeypatch, rechecks)
     with LocalCluster(2) as cluster:
         here, there = cluster
         cluster.latency("200ms")
@@ -132,7 +133,7 @@ def test_a_load_on_another_node_that_began_before_the_commit_does_not_stay(monke
 
 def test_the_second_check_of_a_save_does_not_fail_on_a_follower_that_has_closed(monkeypatch, caplog):
     rechecks = []
-    monkeypatch.setattr("crdtcache.loading.transactions.after_commit.later", rechecks.append)
+    delayed_calls.catch(monkeypatch, rechecks)
     with Node(listen="127.0.0.1:0") as upstream:
         with Node(upstream.status()["address"], follow=True) as job:
             assert job.wait_ready(60)
@@ -147,7 +148,7 @@ def test_the_second_check_of_a_save_does_not_fail_on_a_follower_that_has_closed(
 @pytest.mark.parametrize("apart_ms", [0, 1])
 def test_of_two_saves_that_overlap_on_two_nodes_the_earlier_row_does_not_stay(monkeypatch, apart_ms):
     rechecks = []
-    monkeypatch.setattr("crdtcache.loading.transactions.after_commit.later", rechecks.append)
+    delayed_calls.catch(monkeypatch, rechecks)
     with LocalCluster(2) as cluster:
         cluster.cut(0, 1)
         running = cluster.clock.reading
@@ -171,7 +172,7 @@ def test_of_two_saves_that_overlap_on_two_nodes_the_earlier_row_does_not_stay(mo
 @pytest.mark.parametrize(("is_invalidated", "expected"), [(True, None), (False, "new")])
 def test_a_load_after_an_invalidation_in_the_millisecond_of_a_save_does_not_stay(monkeypatch, is_invalidated, expected):
     rechecks = []
-    monkeypatch.setattr("crdtcache.loading.transactions.after_commit.later", rechecks.append)
+    delayed_calls.catch(monkeypatch, rechecks)
     with LocalCluster(2) as cluster:
         here, there = cluster
         cluster.cut(0, 1)
@@ -195,7 +196,7 @@ def test_a_load_after_an_invalidation_in_the_millisecond_of_a_save_does_not_stay
 
 def test_a_write_during_the_second_check_of_a_save_stays(monkeypatch):
     rechecks = []
-    monkeypatch.setattr("crdtcache.loading.transactions.after_commit.later", rechecks.append)
+    delayed_calls.catch(monkeypatch, rechecks)
     with Node(listen="127.0.0.1:0") as cache:
         cache.writes("row")(lambda: "saved")()
         latest = type(cache._loads).latest

@@ -10,15 +10,14 @@ import pytest
 from crdtcache import Node
 from crdtcache.cache.waiting_writes import BlockingCalls
 from crdtcache.testing import LocalCluster
+from tests import delayed_calls
 from tests.extras import needed
 
 
 @pytest.fixture
 def due(monkeypatch):
     """The delayed calls. Each comes a second after it was added."""
-    calls = []
-    monkeypatch.setattr("crdtcache.loading.transactions.after_commit.later", calls.append)
-    return calls
+    return delayed_calls.catch(monkeypatch, [])
 
 
 async def cancelled():

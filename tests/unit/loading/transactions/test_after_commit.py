@@ -1,13 +1,13 @@
 """A saved value is stored after its commit and checked a second later, and a cancelled writer invalidates again."""
 
 import asyncio
-import threading
 from types import SimpleNamespace
 
 import pytest
 
 import crdtcache
 from crdtcache.loading.transactions import after_commit, cancellations
+from tests import delayed_calls
 from tests.memory import MemoryCluster
 from tests.unit.loading.test_fills import elsewhere
 from tests.unit.loading.transactions.support import READ, WRITE, begun, reloading
@@ -25,14 +25,7 @@ class Due(list):
 
 @pytest.fixture
 def due(monkeypatch):
-    def note(call):
-        # That thread may still repeat the invalidations of a writer that an earlier test has cancelled.
-        if threading.current_thread().name != "crdtcache rechecks":
-            calls.append(call)
-
-    calls = Due()
-    monkeypatch.setattr(after_commit, "later", note)
-    yield calls
+    yield delayed_calls.catch(monkeypatch, Due())
     after_commit.last_saves.clear()
 
 
