@@ -13,7 +13,7 @@ lazy import annotationlib
 from crdtcache._private_parts import PrivatePart
 from crdtcache.errors import EncodeError
 from crdtcache.former_paths import STORED_AS
-from crdtcache.values.pydantic_models import described_fields
+from crdtcache.values.pydantic_models import described_fields, is_model
 
 # All releases must store the same name, wherever a class is defined today.
 _STORED_AS: Final = {"pathlib._local": "pathlib", **STORED_AS}
@@ -21,13 +21,9 @@ _ARGUMENTS: Final = PrivatePart("pydantic", "__pydantic_generic_metadata__", "it
 _VALIDATORS: Final = PrivatePart("pydantic", "__pydantic_decorators__", "its models are refused")
 
 
-def _module(kind: type) -> str:
-    return _STORED_AS.get(kind.__module__, kind.__module__)
-
-
 def full_name(kind: type) -> str:
     """The module and name of a class: "shop.models.Order", or "api.Page[shop.models.Order]"."""
-    return f"{_module(kind)}.{own_name(kind)}"
+    return f"{_STORED_AS.get(kind.__module__, kind.__module__)}.{own_name(kind)}"
 
 
 def own_name(kind: type, name_of: Callable[[type], str] = full_name) -> str:
@@ -44,15 +40,11 @@ def own_name(kind: type, name_of: Callable[[type], str] = full_name) -> str:
 
 def parametrized(kind: type) -> tuple[type | None, tuple[object, ...]]:
     """`Page` and `(Item,)` for pydantic's class `Page[Item]`; None and () for any other class."""
-    if _is_model(kind) and not (_ARGUMENTS.is_on(kind) and _VALIDATORS.is_on(kind)):
+    extends_model = any(map(is_model, kind.__bases__))  # `BaseModel` itself lacks these parts
+    if extends_model and not (_ARGUMENTS.is_on(kind) and _VALIDATORS.is_on(kind)):
         raise EncodeError(f"with this version of pydantic, {kind.__qualname__} cannot be told from a class of its name")
     generic = vars(kind).get(_ARGUMENTS.name, {})
     return generic.get("origin"), generic.get("args", ())
-
-
-def _is_model(kind: type) -> bool:
-    """Whether `kind` is a model of pydantic 2, other than `BaseModel` itself."""
-    return any(base.__module__ == "pydantic.main" and "model_validate" in vars(base) for base in kind.__mro__[1:])
 
 
 def _text(hint: Any, name_of: Callable[[type], str]) -> str:
@@ -111,13 +103,10 @@ def shape(kind: Any) -> str:
     return f"{zlib.crc32(_text(sorted(parts), full_name).encode()):08x}"
 
 
-def _written_hints(kind: type) -> dict[str, str]:
-    return annotationlib.get_annotations(kind, format=annotationlib.Format.STRING)
-
-
 def _hints_of(kind: type) -> dict[str, object]:
     """The annotations of `kind` and its bases. They stay text if one has a name that only type checkers import."""
     try:
         return typing.get_type_hints(kind)
     except Exception:  # noqa: BLE001 - an annotation may hold anything
-        return {name: hint for base in kind.__mro__[::-1] for name, hint in _written_hints(base).items()}
+        written = [annotationlib.get_annotations(base, format=annotationlib.Format.STRING) for base in kind.__mro__]
+        return {name: hint for hints in reversed(written) for name, hint in hints.items()}

@@ -64,8 +64,6 @@ class NotPicklable(EncodeError, pickle.PicklingError):
 class Sealed:
     """The placeholder that a request from outside the application gets for a pickle, which it must not load."""
 
-    __slots__ = ("_size",)
-
     def __init__(self, packed: Packed) -> None:
         self._size = len(packed)
 
@@ -78,8 +76,6 @@ class Pickles:
 
     `way_out`: the advice in the error if a value needs pickle and there is no key.
     """
-
-    __slots__ = ("_keys", "_way_out")
 
     def __init__(self, keys: Callable[[], Iterable[str | bytes]], way_out: str = "") -> None:
         self._keys = keys
@@ -136,8 +132,6 @@ class Pickles:
 
 
 class _Seal(Pickles):
-    __slots__ = ()
-
     def load(self, packed: Packed, key: Key, decode: Decoder) -> object:  # noqa: ARG002
         return Sealed(packed)
 

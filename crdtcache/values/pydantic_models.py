@@ -15,7 +15,7 @@ from crdtcache.values.self_checks import is_faithful, passes
 
 TOO_OLD: Final = "a model of pydantic 1, and crdtcache needs pydantic 2.0 or later"
 
-_SLOTS: Final = ("__pydantic_fields_set__", "__pydantic_extra__", "__pydantic_private__")
+MODEL_SLOTS: Final = ("__pydantic_fields_set__", "__pydantic_extra__", "__pydantic_private__")
 
 
 def is_model(kind: type) -> bool:
@@ -92,11 +92,11 @@ def _slots_codec(kind: Any) -> ClassCodec:
     has_extra = kind.model_config.get("extra") == "allow"
     # A `RootModel` replaces two of pydantic's slots by class attributes that are None. `rebuild` must not assign None
     # to those, because that would add an item to the model's `__dict__`.
-    in_class = [name for name in _SLOTS if inspect.getattr_static(kind, name, False) is None]
+    in_class = [name for name in MODEL_SLOTS if inspect.getattr_static(kind, name, False) is None]
 
     def take_apart(model: Any) -> object:
         fields = take_fields(model)
-        for slot in _SLOTS:
+        for slot in MODEL_SLOTS:
             fields.pop(slot, None)
         given = None if model.__pydantic_fields_set__ == fields.keys() else model.__pydantic_fields_set__
         extra = getattr(model, "__pydantic_extra__", None)
@@ -121,7 +121,7 @@ def _slots_codec(kind: Any) -> ClassCodec:
                 object.__setattr__(model, name, value)
         return model
 
-    slots = tuple(inspect.getattr_static(kind, name, None) for name in _SLOTS)
+    slots = tuple(inspect.getattr_static(kind, name, None) for name in MODEL_SLOTS)
     # The C fast path needs exactly pydantic's three slots. A `RootModel` has only one, so Python handles it.
     if layout is None or set(layout.slots) != set(slots):
         return ClassCodec(take_apart, rebuild, None)

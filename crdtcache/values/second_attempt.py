@@ -11,16 +11,17 @@ def fails_again(error: Exception, call: Callable[..., object], *arguments: objec
         if type(second) is type(error):
             return True
         # One of the two came from a signal handler, and a third attempt tells which.
-        if _failure(call, *arguments) is type(error):
+        if type(failure_of(call, *arguments)) is type(error):
             raise
     return False
 
 
-def _failure(call: Callable[..., object], *arguments: object) -> type[Exception] | None:
+def failure_of(call: Callable[..., object], *arguments: object) -> Exception | None:
+    """The exception that a call raises, or None."""
     try:
         call(*arguments)
-    except Exception as error:  # noqa: BLE001 - only its class matters
-        return type(error)
+    except Exception as error:  # noqa: BLE001 - it is the result
+        return error
     return None
 
 

@@ -66,6 +66,7 @@ def extended_scalar(kind: type) -> Callable[[Any], object] | None:
     return None
 
 
+@functools.lru_cache(maxsize=512)
 def plain_writer(kind: type) -> Callable[[Any], object] | None:
     """The function that turns an object of `kind` into an equal one of a built-in type; None if `kind` extends none.
 
@@ -91,10 +92,6 @@ def plain_writer(kind: type) -> Callable[[Any], object] | None:
     return write
 
 
-known_plain_writer: Final[Callable[[type], Callable[[Any], object] | None]] = functools.lru_cache(512)(plain_writer)
-"""`plain_writer`, remembered for each class."""
-
-
 def taken_apart(obj: Any) -> list[object]:
     """The plain value that `obj` equals, and its attributes. Its class must have a `plain_writer`."""
     kind = type(obj)
@@ -103,7 +100,7 @@ def taken_apart(obj: Any) -> list[object]:
     has_slots = any(vars(each).get("__slots__") for each in kind.__mro__ if each is not uuid.UUID)
     if has_slots or kind is memoryview or class_named(name_of(kind)) is not kind:
         raise EncodeError(f"a hit could not return a {kind.__qualname__}; convert it, or register() its class")
-    parts = [cast("Callable[[Any], object]", known_plain_writer(kind))(obj), getattr(obj, "__dict__", {})]
+    parts = [cast("Callable[[Any], object]", plain_writer(kind))(obj), getattr(obj, "__dict__", {})]
     put_together(kind, parts)  # it raises for a class in C that has a state of its own
     return parts
 

@@ -18,8 +18,6 @@ from decimal import Decimal
 from typing import Any, Final
 lazy import pathlib  # imported late, since most nodes store no paths
 lazy import zoneinfo  # imported late, since most nodes store no zones
-lazy from pathlib import PurePath
-lazy from zoneinfo import ZoneInfo
 
 from msgpack import ExtType
 
@@ -44,14 +42,6 @@ _OFFSET: Final = struct.Struct(">q")
 _MICROSECOND: Final = timedelta(microseconds=1)
 
 
-def _write_big_int(number: int) -> ExtType:
-    return ExtType(_BIG_INT, number.to_bytes(number.bit_length() // 8 + 1, signed=True))
-
-
-def _write_decimal(number: Decimal) -> ExtType:
-    return ExtType(_DECIMAL, str(number).encode())
-
-
 def _write_datetime(at: datetime) -> ExtType:
     fields = (at.year, at.month, at.day, at.hour, at.minute, at.second, at.microsecond, at.fold)
     return ExtType(_DATETIME, _DATETIME_FIELDS.pack(*fields) + _write_zone(at))
@@ -61,10 +51,6 @@ def _read_datetime(payload: bytes) -> datetime:
     year, month, day, hour, minute, second, microsecond, fold = _DATETIME_FIELDS.unpack_from(payload)
     zone = _read_zone(payload[_DATETIME_FIELDS.size :])
     return Real.datetime(year, month, day, hour, minute, second, microsecond, zone, fold=fold)
-
-
-def _write_date(day: date) -> ExtType:
-    return ExtType(_DATE, _DATE_FIELDS.pack(day.year, day.month, day.day))
 
 
 def _write_time(at: time) -> ExtType:
@@ -77,25 +63,13 @@ def _read_time(payload: bytes) -> time:
     return time(hour, minute, second, microsecond, _read_zone(payload[_TIME_FIELDS.size :]), fold=fold)
 
 
-def _write_timedelta(span: timedelta) -> ExtType:
-    return ExtType(_TIMEDELTA, _TIMEDELTA_FIELDS.pack(span.days, span.seconds, span.microseconds))
-
-
-def _write_uuid(identity: uuid.UUID) -> ExtType:
-    return ExtType(_UUID, identity.bytes)
-
-
-def _write_complex(number: complex) -> ExtType:
-    return ExtType(_COMPLEX, _COMPLEX_FIELDS.pack(number.real, number.imag))
-
-
-def write_path(path: PurePath) -> ExtType:
+def write_path(path: pathlib.PurePath) -> ExtType:
     """A path of `pathlib`, even if its name is no UTF-8. The first byte tells its class."""
     kind = isinstance(path, pathlib.PureWindowsPath) + 2 * isinstance(path, pathlib.Path)
     return ExtType(_PATH, bytes((kind,)) + str(path).encode(errors="surrogateescape"))
 
 
-def _read_path(payload: bytes) -> PurePath:
+def _read_path(payload: bytes) -> pathlib.PurePath:
     """Decode a path. A concrete path of another operating system becomes a `PureWindowsPath` or `PurePosixPath`."""
     text = payload[1:].decode(errors="surrogateescape")
     pure = pathlib.PureWindowsPath if payload[0] & 1 else pathlib.PurePosixPath
@@ -121,7 +95,7 @@ def _write_zone(at: datetime | time) -> bytes:
 
 
 @functools.lru_cache(maxsize=256)
-def _zone_of_file(path: str | None) -> ZoneInfo | None:
+def _zone_of_file(path: str | None) -> zoneinfo.ZoneInfo | None:
     """The `ZoneInfo` for the file that dateutil has read a zone from, if there is one."""
     try:
         return zoneinfo.ZoneInfo(path.rpartition("zoneinfo/")[2]) if path else None
@@ -175,14 +149,14 @@ def _read_zone(written: bytes) -> tzinfo | None:
 
 ATOM_WRITERS: Final[dict[type, Callable[[Any], ExtType]]] = {
     # Only integers beyond 64 bits get here, because MessagePack encodes the others itself.
-    int: _write_big_int,
-    Decimal: _write_decimal,
+    int: lambda number: ExtType(_BIG_INT, number.to_bytes(number.bit_length() // 8 + 1, signed=True)),
+    Decimal: lambda number: ExtType(_DECIMAL, str(number).encode()),
     Real.datetime: _write_datetime,
-    Real.date: _write_date,
+    Real.date: lambda day: ExtType(_DATE, _DATE_FIELDS.pack(day.year, day.month, day.day)),
     time: _write_time,
-    timedelta: _write_timedelta,
-    uuid.UUID: _write_uuid,
-    complex: _write_complex,
+    timedelta: lambda span: ExtType(_TIMEDELTA, _TIMEDELTA_FIELDS.pack(span.days, span.seconds, span.microseconds)),
+    uuid.UUID: lambda identity: ExtType(_UUID, identity.bytes),
+    complex: lambda number: ExtType(_COMPLEX, _COMPLEX_FIELDS.pack(number.real, number.imag)),
 }
 """For each exact type, the function that encodes an object of it as a MessagePack extension."""
 
