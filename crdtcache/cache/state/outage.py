@@ -33,8 +33,6 @@ class Outage:
     There is no lock. A race between two threads starts the clock a moment later.
     """
 
-    __slots__ = ("_began_s", "_is_alone", "_noted_s", "_readiness", "_silent_s", "_waiters", "is_timed")
-
     def __init__(self, readiness: Callable[[], Readiness], silent_s: Callable[[], float], waiters: Waiters) -> None:
         self._readiness = readiness
         self._silent_s = silent_s
