@@ -83,15 +83,21 @@ class Watch(Iterator[Event], AsyncIterator[Event]):
     def __del__(self) -> None:
         self._subscription.forget()
 
-    def _next(self, wake: Callable[[], None]) -> Event | None:
-        """Take the next event. If there is none, return None, and have `wake` called at the next event or the close."""
-        event = self._buffer.take()
-        if event is None:
-            self._subscription.use()
-            self._wakers.append(wake)
-            event = self._buffer.take()  # check again, because an event may have come before `wake` was registered
-            if event is not None:
-                self._forget(wake)
+    def _next(self, wake: Callable[[], None], end: type[Exception]) -> Event | None:
+        """Take the next event. If there is none, return None, and have `wake` called at the next event or the close.
+
+        Raises `end` if the watch is closed, and has no event left.
+        """
+        if (event := self._buffer.take()) is not None:
+            return event
+        self._subscription.use()
+        self._wakers.append(wake)
+        is_closed = self._inbox.closed  # read first, so that an event from just before the close is delivered
+        event = self._buffer.take()  # check again, because an event may have come before `wake` was registered
+        if event is not None or is_closed:
+            self._forget(wake)
+        if event is None and is_closed:
+            raise end
         return event
 
     def _forget(self, wake: Callable[[], None]) -> None:
@@ -106,15 +112,9 @@ class Watch(Iterator[Event], AsyncIterator[Event]):
             # call `wake`, while this very thread is waiting.
             came: SimpleQueue[None] = SimpleQueue()
             wake = partial(came.put, None)
-            event = self._next(wake)
+            event = self._next(wake, StopIteration)
             if event is not None:
                 return event
-            if self._inbox.closed:
-                self._forget(wake)
-                # An event may have arrived just before the watch was closed. Deliver it before ending the loop.
-                if event := self._buffer.take():
-                    return event
-                raise StopIteration
             try:
                 self._wait(came)
             finally:
@@ -132,14 +132,9 @@ class Watch(Iterator[Event], AsyncIterator[Event]):
         """The next event; waits for it in trio or asyncio."""
         while True:
             wake, asleep = sleeper()
-            event = self._next(wake)
+            event = self._next(wake, StopAsyncIteration)
             if event is not None:
                 return event
-            if self._inbox.closed:
-                self._forget(wake)
-                if event := self._buffer.take():
-                    return event
-                raise StopAsyncIteration
             try:
                 await asleep()
             finally:

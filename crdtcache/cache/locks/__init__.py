@@ -1,5 +1,5 @@
 """Locks between processes, which are entries of the cache: `Node.lock`.
 
 `lock` is the object that users get. `lock_entry` has the rules of its entry, and `held_lock` its renewal and fencing
-token. `renewals` has the thread that renews, and `lock_blocks` notices that a `with` block was left.
+token. `lock_blocks` notices that a `with` block was left.
 """

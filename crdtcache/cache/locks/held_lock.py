@@ -1,15 +1,31 @@
-"""Keeps a lock held while its `with` block runs: renews it, notices its loss, and gives its fencing token."""
+"""Keeps a lock held while its `with` block runs: renews it, notices its loss, and gives its fencing token.
 
+One thread renews all locks of a node, and runs only while there are any.
+
+Decision: a thread, also for `async with`. A task would let the lock expire whenever the job blocks its event loop,
+although the job goes on.
+
+Decision: a thread for each node, and not one for the process. A renewal waits for the node's replica, which must not
+delay the locks of another cache. The locks that are due together share that wait.
+"""
+
+import heapq
+import itertools
 import logging
 import os
-from collections.abc import Callable
+import threading
+from collections import deque
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from typing import Any, Final
+from weakref import WeakValueDictionary
 
 from crdtcache.cache.locks.lock_entry import Grant, LockEntry
-from crdtcache.cache.locks.renewals import Renewals
 from crdtcache.config.times_and_sizes import Seconds, span_ms
-from crdtcache.errors import ConfigError
+from crdtcache.errors import ConfigError, CrdtCacheError
 from crdtcache.process.steps import StepsTo
+from crdtcache.process.threads import start_daemon
+from crdtcache.process.wait import now
 from crdtcache.telemetry.redaction import first_part
 
 _log = logging.getLogger("crdtcache")
@@ -42,7 +58,7 @@ class Holding:
         self.is_lost = False
         #: Whether the block is over.
         self.has_ended = False
-        self._entry = entry
+        self.entry = entry
         self._renews_ms = renews_ms
         self._ends_ms = 0.0
         # Whether an entry with the secret is this holder's to release. A secret of the user's may be a rival's too.
@@ -55,7 +71,7 @@ class Holding:
         self, ttl: Seconds | None, pause_s: float, longest_s: float, holder: Callable[[], object]
     ) -> StepsTo[bool]:
         """As `LockEntry.acquire`. `holder` is a weak reference, and the renewals end with its object."""
-        grant = yield from self._entry.acquire(self.secret, ttl, pause_s, longest_s)
+        grant = yield from self.entry.acquire(self.secret, ttl, pause_s, longest_s)
         self._may_hold = grant is not None
         if grant is None:
             return False
@@ -63,14 +79,14 @@ class Holding:
         self._ends_ms = grant.ends_ms
         if self._renews_ms:
             self._holder = holder
-            self._renewals = self._entry.renewals()
+            self._renewals = _renewals_of(self.entry.state)
             self._renewals.add(self)
         return True
 
     def release(self) -> bool:
         """Give the lock up, and return whether it was held until now."""
         self.end()
-        was_held = self._entry.release(self.secret)
+        was_held = self.entry.release(self.secret)
         self._may_hold = False
         return was_held and not self.is_lost
 
@@ -79,7 +95,7 @@ class Holding:
         self.end()
         if self._may_hold:
             self._may_hold = False
-            self._entry.release_later(self.secret)
+            self.entry.release_later(self.secret)
 
     def end(self) -> None:
         """End the renewals."""
@@ -91,11 +107,11 @@ class Holding:
         """Whether the block still runs and still has the lock."""
         if self.is_lost or self.has_ended:
             return False
-        ends_ms = self._entry.ends_ms(self.grant)
+        ends_ms = self.entry.ends_ms(self.grant)
         # The entry of a renewed lock may show an expiry that has not reached any replica, so `renew` keeps that time.
         if ends_ms is not None and not self._renews_ms:
             self._ends_ms = ends_ms
-        now_ms = self._entry.now_ms()
+        now_ms = self.entry.now_ms()
         is_over = now_ms >= self._ends_ms or (ends_ms is not None and now_ms >= ends_ms)
         if is_over and not self.has_ended:  # else it is the release that has removed the entry
             self.is_lost = True
@@ -103,7 +119,7 @@ class Holding:
 
     def pause_s(self) -> float:
         """The time until the next renewal is due."""
-        left_ms = self._ends_ms - self._entry.now_ms()
+        left_ms = self._ends_ms - self.entry.now_ms()
         return max(self._least_pause_ms, left_ms - _RENEWS_AT * self._renews_ms) / 1_000
 
     def needs_renewal(self) -> bool:
@@ -118,20 +134,16 @@ class Holding:
         return False
 
     def renew(self) -> Callable[[], None] | None:
-        """Extend the entry, if it is there. Call the result once that `has_reached_replica`."""
-        ends_ms = self._entry.now_ms() + self._renews_ms
+        """Extend the entry, if it is there. Call the result once `LockEntry.has_reached_replica`."""
+        ends_ms = self.entry.now_ms() + self._renews_ms
 
         def confirm() -> None:
             self._ends_ms = ends_ms
 
-        return confirm if self._entry.touch(self.grant, self._renews_ms) else None
-
-    def has_reached_replica(self) -> bool:
-        """Wait until a replica has all renewals of this node so far, and return whether one has."""
-        return self._entry.has_reached_replica()
+        return confirm if self.entry.touch(self.grant, self._renews_ms) else None
 
     def _warn(self, what: str) -> None:
-        _log.warning("the lock %r %s", first_part(self._entry.name), what)
+        _log.warning("the lock %r %s", first_part(self.entry.name), what)
 
 
 class HeldLock:
@@ -167,3 +179,95 @@ class HeldLock:
 
     def __repr__(self) -> str:
         return f"<HeldLock token={self.token}>"
+
+
+class Renewals:
+    """The locks of one node that are renewed. A signal handler may raise anywhere in `add` and `remove`."""
+
+    def __init__(self) -> None:
+        self._held: set[Holding] = set()
+        self._added: deque[Holding] = deque()
+        # When each lock is due. Only the thread uses it, and it may still have locks that were removed.
+        self._due: list[tuple[float, int, Holding]] = []
+        self._numbers = itertools.count()
+        self._running = threading.Lock()
+        # The thread sleeps on this. An `Event` stays locked if a signal handler raises in its `set`.
+        self._asleep = threading.Lock()
+
+    def add(self, lock: Holding) -> None:
+        """Renew `lock` until it is removed or needs no renewal. Raises RuntimeError if the system gives no thread."""
+        self._held.add(lock)
+        self._added.append(lock)
+        self._wake()
+        if not self._running.locked():
+            start_daemon(self._run, "crdtcache lock renewal")
+
+    def remove(self, lock: Holding) -> None:
+        """Renew `lock` no longer."""
+        self._held.discard(lock)
+        if not self._held:
+            self._wake()
+
+    def _wake(self) -> None:
+        with suppress(RuntimeError):
+            self._asleep.release()
+
+    def _run(self) -> None:
+        # Look again after the release, because `add` starts no thread while this one seems to run.
+        while self._added and self._running.acquire(blocking=False):
+            try:
+                while self._plan():
+                    pause_s = min(max(0.0, self._due[0][0] - now()), threading.TIMEOUT_MAX)
+                    self._asleep.acquire(timeout=pause_s)
+                    self._renew(self._take_due())
+            finally:
+                self._running.release()
+
+    def _plan(self) -> bool:
+        """Give each added lock its time, and drop the removed ones if they are many. Returns whether any is left."""
+        while self._added:
+            lock = self._added.popleft()
+            heapq.heappush(self._due, (now() + lock.pause_s(), next(self._numbers), lock))
+        if len(self._due) > 2 * len(self._held):
+            self._due = sorted(each for each in self._due if each[2] in self._held)
+        return bool(self._due)
+
+    def _take_due(self) -> list[Holding]:
+        now_s = now()
+        due = []
+        while self._due and self._due[0][0] <= now_s:
+            due.append(heapq.heappop(self._due)[2])
+        return due
+
+    def _renew(self, due: list[Holding]) -> None:
+        confirmations = []
+        for lock in filter(self._held.__contains__, due):
+            with _attempt():
+                if not lock.needs_renewal():
+                    self._held.discard(lock)
+                elif confirm := lock.renew():
+                    confirmations.append(confirm)
+        with _attempt():
+            if confirmations and due[0].entry.has_reached_replica():
+                for confirm in confirmations:
+                    confirm()
+        self._added += filter(self._held.__contains__, due)
+
+
+@contextmanager
+def _attempt() -> Iterator[None]:
+    """Keep a failure from ending the thread. The next attempt may succeed in time, as after a failure of the disk."""
+    try:
+        yield
+    except CrdtCacheError:
+        pass
+    except Exception:  # noqa: BLE001 - the other locks need this thread
+        _log.exception("a lock was not renewed")
+
+
+_of_nodes: Final[WeakValueDictionary[tuple[int, int], Renewals]] = WeakValueDictionary()
+
+
+def _renewals_of(node: object) -> Renewals:
+    """The renewals of `node` in this process. A fork renews none of its parent's locks."""
+    return _of_nodes.setdefault((os.getpid(), id(node)), Renewals())

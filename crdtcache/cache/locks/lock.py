@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 from crdtcache.cache.interfaces.cluster_view import Confirm
 from crdtcache.cache.locks.held_lock import HeldLock, Holding, renewal_ms
 from crdtcache.cache.locks.lock_blocks import ends_block, take_block
-from crdtcache.cache.locks.lock_entry import Cache, LockEntry
+from crdtcache.cache.locks.lock_entry import LockEntry
 from crdtcache.cache.waiting_writes import BlockingCalls
 from crdtcache.config.times_and_sizes import Seconds
 from crdtcache.errors import CrdtCacheError, LockError, LockNotOwnedError
@@ -72,7 +72,6 @@ class Lock:
 
     def __init__(
         self,
-        loads: Cache,
         waiting: BlockingCalls,
         key: Any,
         ttl: Seconds | None,
@@ -82,7 +81,7 @@ class Lock:
         confirm: Confirm = "region",
     ) -> None:
         self._renews_ms = renewal_ms(key, ttl, renew)
-        self._entry = LockEntry(loads, waiting, key, TIMEOUTS.election_s, confirm=confirm)
+        self._entry = LockEntry(waiting, key, TIMEOUTS.election_s, confirm=confirm)
         self._ttl = ttl
         self._timeout_s = timeout_s
         #: The blocks that are open. There are several only if callers share this object, and one has lost the lock.

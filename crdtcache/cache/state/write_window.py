@@ -71,22 +71,14 @@ class WriteWindow:
     ) -> None:
         #: The cost of all writes so far. The `WriteGate` adds to it.
         self.written = 0
-        #: From this value of `written` on, a writer must call `pace` or `room`.
-        self.due_at = _STEP
-        self.step = _STEP
         self._waiters = waiters
         self._cluster = cluster
         self._can_wait = can_wait
         self._backlog_bytes = backlog_bytes
         self._open: deque[_Marker] = deque()
-        self._marked = 0  # the position of the last marker
-        self._confirmed = 0
         # The time and `_confirmed` at the latest markers, which give the rate of the region.
         self._history: deque[tuple[float, int]] = deque(maxlen=_BURST_STEPS)
-        self._bulk_until_s = 0.0  # until then, a close waits for the writes since the last marker
-        self._put_off_at = 0  # the position at which a plain call in an event loop has first skipped `room`, or 0
-        self._steady_until_s = 0.0
-        self._has_exit_hook = False
+        self.reset(None)
 
     @property
     def is_due(self) -> bool:
@@ -102,10 +94,13 @@ class WriteWindow:
         """Begin anew, after a start, a stop, a fork or a change of role. `queue_bytes` limits a follower's queue."""
         self._open.clear()
         self.step = _STEP if queue_bytes is None else max(1, min(_STEP, queue_bytes // _STEPS_OF_A_QUEUE))
-        self._marked = self._confirmed = self.written
+        self._marked = self.written  # the position of the last marker
+        self._confirmed = self.written
+        #: From this value of `written` on, a writer must call `pace` or `room`.
         self.due_at = self.written + self.step
-        self._put_off_at = 0
-        self._steady_until_s = self._bulk_until_s = 0.0
+        self._put_off_at = 0  # the position at which a plain call in an event loop has first skipped `room`, or 0
+        self._bulk_until_s = 0.0  # until then, a close waits for the writes since the last marker
+        self._steady_until_s = 0.0
         self._has_exit_hook = False
         not_at_exit(self.finish_at_exit)
 
@@ -141,10 +136,7 @@ class WriteWindow:
             if self.written - self._marked >= self.step:
                 yield from self._pass_marker()
                 return
-            yield Poll(self._waiters, self._admits_others, inf)
-
-    def _admits_others(self) -> bool:
-        return self._is_confirmed(self._marked - _MOST_STEPS * self.step)
+            yield Poll(self._waiters, lambda: self._is_confirmed(self._marked - _MOST_STEPS * self.step), inf)
 
     def _pass_marker(self) -> StepsTo[None]:
         is_bystander = self._is_bystander()

@@ -201,14 +201,13 @@ def test_a_write_looks_at_no_subscription_that_does_not_concern_it(node, prefix,
     table = node._assembly.state.subscriptions._tables["set"]
     key = (*prefix(77), 1) if isinstance(prefix(77), tuple) else prefix(77) + prefix(1)
     assert table.find(key) == [made[77]]
-    assert [len(same) for lengths in table.by_prefix.values() for same in lengths.values()] == [2_000]
+    assert [len(group) for group in table.groups.values()] == [2_000]
     node[key] = 1
     assert node.wait_handled()
     assert reported == [key]
     for subscription in made:
         subscription.close()
-    assert not table.to_all
-    assert not any(table.by_prefix.values())
+    assert not table.groups
     assert node._assembly.state.backend.listening is False
 
 
