@@ -6,17 +6,15 @@ So one thread at a time may change the index, while others read it without a loc
 
 import struct
 from collections.abc import Collection, Iterable, Iterator
-from itertools import batched, compress
-from operator import add
+from itertools import batched
 from typing import Final, NamedTuple
 
 from crdtcache import native
 from crdtcache.core.entry import Entry, Key
 from crdtcache.storage.change_log.disk_format import Change
-from crdtcache.storage.value_log.segment_file import PAGE_SLOTS, Slots, id_of
+from crdtcache.storage.value_log.segment_file import PAGE_SLOTS, SLOT, id_of
 
-_ITEM: Final = struct.Struct(">16sIIII")  # a slot of a segment, followed by `_PLACE`
-_PLACE: Final = struct.Struct(">II")
+_ITEM: Final = struct.Struct(">16sIIII")  # a slot of a segment, followed by the other fields of `Position`
 _head: Final = struct.Struct(">I").unpack_from
 _NAME: Final = struct.Struct(">16sIII")  # the beginning of an item, which no other item has
 
@@ -88,28 +86,18 @@ class ValueIndex:
         For each segment it returns the bytes of those records, and whether a slot points beyond the end of the file.
         """
         if native.extension is None:
-            outcomes = self._load_singly(segments)
-        else:
-            buckets, outcomes = native.compiled.index_slots(len(self.buckets), tuple(segments))
-            self.buckets = native.untracked(list(buckets))
+            return [self._load_singly(segment) for segment in segments]
+        buckets, outcomes = native.compiled.index_slots(len(self.buckets), tuple(segments))
+        self.buckets = native.untracked(list(buckets))
         self.count = sum(map(len, self.buckets)) // _ITEM.size
         return outcomes
 
-    def _load_singly(self, segments: Iterable[SegmentSlots]) -> list[tuple[int, bool]]:
-        growing = [bytearray() for _ in self.buckets]  # to append to `bytes` would copy them
-        count = len(growing)
-        outcomes = []
-        for number, table, end in segments:
-            slots = Slots(table)
-            are_whole = [0 < size <= end - offset for offset, size in zip(slots.offsets, slots.sizes, strict=True)]
-            place = _PLACE.pack(number, 0)
-            for head, slot in compress(zip(slots.heads, slots.packed(), strict=True), are_whole):
-                growing[head % count] += slot + place
-            is_cut = not all(are_whole) and max(map(add, slots.offsets, slots.sizes, strict=False)) > end
-            outcomes.append((sum(compress(slots.sizes, are_whole)), is_cut))
-        for number in reversed(range(count)):
-            self.buckets[number] = bytes(growing.pop())
-        return outcomes
+    def _load_singly(self, segment: SegmentSlots) -> tuple[int, bool]:
+        slots = list(SLOT.iter_unpack(segment.table))
+        whole = [(record_id, offset, size) for record_id, offset, size in slots if 0 < size <= segment.end - offset]
+        self.add(segment.number, whole)
+        is_cut = any(offset + size > segment.end for _, offset, size in slots)
+        return sum(size for _, _, size in whole), is_cut
 
     def add(self, segment: int, slots: Collection[tuple[bytes, int, int]]) -> None:
         """Add records of `segment`, each given by its id, offset and size."""
