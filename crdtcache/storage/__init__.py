@@ -7,6 +7,7 @@
     backup       `crdtcache backup` and `crdtcache restore`
 
 `evicted_values` is common to the value log and the overflow store. The intervals are in `crdtcache.timeouts`.
+`node_parts` is all that they see of their node.
 
 `sqlite_file` opens the SQLite files, and delays forks during their calls.
 """

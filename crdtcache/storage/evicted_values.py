@@ -10,7 +10,6 @@ No answer is no miss. If the disk or overflow store has not said whether it has 
 
 import threading
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from typing import Final
 
@@ -18,10 +17,9 @@ from crdtcache.core.bounded import remember
 from crdtcache.core.clock import NEVER
 from crdtcache.core.entry import GHOST, STATE, VALUE, Entry, Key
 from crdtcache.core.map.eviction import Evicted
-from crdtcache.core.replica import Replica
 from crdtcache.core.table.budget import weight
-from crdtcache.process.clocks import TimeSource
 from crdtcache.process.wait import now
+from crdtcache.storage.node_parts import NodeParts
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,15 +39,10 @@ _MOST_UNANSWERED: Final = 16_384
 
 
 class EvictedValues:
-    """The values that `replica` has evicted. `lock` is that of the node.
+    """The values that the replica of `node` has evicted."""
 
-    `changed` is called without the lock after a change of the replica.
-    """
-
-    def __init__(
-        self, replica: Replica, lock: AbstractContextManager[object], clock: TimeSource, changed: Callable[[], object]
-    ) -> None:
-        self._replica, self._lock, self._clock, self._changed = replica, lock, clock, changed
+    def __init__(self, node: NodeParts) -> None:
+        self._node = node
         self._evicted = Evicted(_WAITING_BYTES)
         self._writing: dict[Key, Entry] = {}  # values taken from `_evicted` that are being written
         self._wanted: dict[Key, bool] = {}  # the keys to read; True if this node wants the value, False for a peer
@@ -98,11 +91,11 @@ class EvictedValues:
         self._wake = threading.Event()
         self._open = False
         self._wanted, self._within_ms = {}, {}
-        self._replica.persistence.keep_evicted(None)
-        self._replica.warm_up.attach(None)
+        self._node.replica.persistence.keep_evicted(None)
+        self._node.replica.warm_up.attach(None)
 
     def _take_for_lookup(self, key: Key, saved: Entry) -> bool:
-        return self._replica.persistence.take_back(key, saved, self._clock.reading(), for_lookup=True)
+        return self._node.replica.persistence.take_back(key, saved, self._node.clock.reading(), for_lookup=True)
 
     def _silence(self) -> Silence | None:
         """Since when no value at all can be read, so that lookups need not queue. None if reads are worth a try."""
@@ -120,7 +113,7 @@ class EvictedValues:
             self._wake.set()
 
     def _ghost(self, key: Key) -> Entry | None:
-        entry = self._replica.table.entries.get(key)
+        entry = self._node.replica.table.entries.get(key)
         return entry if entry is not None and entry[STATE] == GHOST else None
 
     def _unwritten(self, key: Key, ghost: Entry) -> Entry | None:
@@ -141,11 +134,11 @@ class EvictedValues:
     def _stop(self) -> None:
         """Stop collecting evicted values, drop the unwritten ones, and pass waiting lookups on to other nodes."""
         self._open = False
-        with self._lock:
-            self._replica.persistence.keep_evicted(None)
-            self._replica.warm_up.attach(None)
+        with self._node.lock:
+            self._node.replica.persistence.keep_evicted(None)
+            self._node.replica.warm_up.attach(None)
             lost = [*self._writing, *self._evicted.take()]
-            self._replica.persistence.drop_ghosts(lost, self._clock.reading())
+            self._node.replica.persistence.drop_ghosts(lost, self._node.clock.reading())
         self._writing = {}
         self._answer(dict.fromkeys(list(self._wanted), Silence(now())))
 
@@ -156,7 +149,7 @@ class EvictedValues:
             answers: dict[Key, Entry | Silence | None] = {}
             ghosts: list[tuple[Key, Entry]] = []
             size = 0
-            with self._lock:  # taking the lock also moves values that the C fast path has evicted into `_evicted`
+            with self._node.lock:  # taking the lock also moves values that the C fast path has evicted into `_evicted`
                 while keys and len(answers) < _BATCH_KEYS and size < _BATCH_BYTES:
                     ghost = self._ghost(key := keys.pop())
                     answers[key] = saved = ghost and self._unwritten(key, ghost)
@@ -169,9 +162,9 @@ class EvictedValues:
 
     def _answer(self, answers: Mapping[Key, Entry | Silence | None]) -> None:
         """End the waits for these keys. Without a value, a lookup goes on and asks other nodes."""
-        persistence = self._replica.persistence
-        with self._lock:
-            reading = self._clock.reading()
+        persistence = self._node.replica.persistence
+        with self._node.lock:
+            reading = self._node.clock.reading()
             for key, answer in answers.items():
                 within_ms = self._within_ms.pop(key, None)
                 for_lookup = within_ms is not None
@@ -182,7 +175,7 @@ class EvictedValues:
                     found = persistence.take_back(key, saved, reading, for_lookup=for_lookup)
                 self._note_answer(key, None if found else answer)
                 if self._wanted.pop(key, False) and not found:
-                    self._replica.operations.ask_members(key, reading, within_ms)
+                    self._node.replica.operations.ask_members(key, reading, within_ms)
                 persistence.disk_answered(key)
         if answers:
-            self._changed()
+            self._node.changed()

@@ -94,7 +94,7 @@ def plain_writer(kind: type) -> Callable[[Any], object] | None:
 
 def taken_apart(obj: Any) -> list[object]:
     """The plain value that `obj` equals, and its attributes. Its class must have a `plain_writer`."""
-    kind = type(obj)
+    kind: type = type(obj)
     if kind is memoryview and obj.ndim == 1:
         return [bytes(obj), obj.format]
     has_slots = any(vars(each).get("__slots__") for each in kind.__mro__ if each is not uuid.UUID)
@@ -140,8 +140,9 @@ def plain_key(key: Any, depth: int = 0) -> Any:
         return tuple(plain_key(part, depth + 1) for part in key)
     if isinstance(key, uuid.UUID):
         return str(key)
-    write = plain_writer(type(key)) if type(key) is not bool else None
-    return write(key) if write is not None and type(key) not in _SCALARS else key
+    kind: type = type(key)
+    write = plain_writer(kind) if kind is not bool else None
+    return write(key) if write is not None and kind not in _SCALARS else key
 
 
 def _of_numpy(scalar: Any) -> object:

@@ -29,7 +29,7 @@ from crdtcache.timeouts import TIMEOUTS
 
 ENTRIES = "cache.db"
 OUTDATED = "outdated.db"  # the name of a file that has missed writes (`saving.outdated_folder`)
-ASIDE = "aside."  # how the name of a subfolder with files that were set aside begins (`saving.aside`)
+ASIDE = "aside."  # how the name of a subfolder with files that were set aside begins
 _HASH_BYTES = 8
 _ROW_BYTES = 512  # the approximate overhead of a row in the file
 _SLACK_BYTES = 4_000_000  # this many outdated bytes are tolerated even in a small log

@@ -12,21 +12,19 @@ exists, a few values at a time and in an order of its own. So two replicas rarel
 import logging
 import threading
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import AbstractContextManager
 from itertools import compress, islice
 from typing import Final, NamedTuple
 
 from crdtcache.config.overflow_url import shown_url, without_password
 from crdtcache.config.settings import Settings
 from crdtcache.core.entry import EXPIRES, GHOST, LIVE, STATE, Entry, Key
-from crdtcache.core.replica import Replica
 from crdtcache.core.wire.regional import key_region
-from crdtcache.process.clocks import TimeSource
 from crdtcache.process.exit_hooks import at_exit, despite_signals, not_at_exit
 from crdtcache.process.fork_hooks import rng
 from crdtcache.process.wait import now
 from crdtcache.storage.change_log.disk_format import portions
 from crdtcache.storage.evicted_values import EvictedValues, Silence
+from crdtcache.storage.node_parts import NodeParts
 from crdtcache.storage.overflow.client import ABSENT, OverflowClient
 from crdtcache.storage.overflow.records import Records
 from crdtcache.telemetry.condition_reports import PASSING_S, Conditions
@@ -55,18 +53,12 @@ class _Loaded(NamedTuple):
 
 
 class OverflowStore(EvictedValues):
-    """The evicted values of `replica` in the overflow store that `settings.overflow` names."""
+    """The evicted values of `node` in the overflow store that `settings.overflow` names."""
 
     def __init__(
-        self,
-        settings: Settings,
-        replica: Replica,
-        lock: AbstractContextManager[object],
-        clock: TimeSource,
-        changed: Callable[[], object],
-        read_earlier: Callable[[Key, Entry], Entry | Silence | None],
+        self, settings: Settings, node: NodeParts, read_earlier: Callable[[Key, Entry], Entry | Silence | None]
     ) -> None:
-        super().__init__(replica, lock, clock, changed)
+        super().__init__(node)
         assert settings.overflow is not None
         self.conditions = Conditions()
         #: Reads a value that the folder of `path=` had before there was a store.
@@ -106,8 +98,8 @@ class OverflowStore(EvictedValues):
             self._wake.set()
             self._fails(error)
             return
-        with self._lock:
-            self._replica.persistence.keep_evicted(self._keep, self._request, self._note, self.unanswered_s)
+        with self._node.lock:
+            self._node.replica.persistence.keep_evicted(self._keep, self._request, self._note, self.unanswered_s)
         self._open = True
         at_exit(self._at_exit)
 
@@ -215,7 +207,7 @@ class OverflowStore(EvictedValues):
                 found[index], self._loaded[key] = entry, _Loaded(ghost[:2], ghost[EXPIRES], began_s)
             else:
                 self._report("damaged", "has records that are damaged, or were made with another secret=")
-                with self._lock:
+                with self._node.lock:
                     # Queue the unreadable record for removal. Replicas write only absent records, so none would replace
                     # it.
                     self._note(None, ghost[:2])
@@ -268,12 +260,12 @@ class OverflowStore(EvictedValues):
         If the table has ghosts, also write the values that are in memory, because the next replica may lack room for
         them.
         """
-        table, end_s = self._replica.table, now() + 0.8 * _CLOSE_S
+        table, end_s = self._node.replica.table, now() + 0.8 * _CLOSE_S
         while any(self.waiting()) and now() < end_s and self._write_evicted(client):
             pass
         self._poll_loaded()
         self._follow_notes(client)
-        with self._lock:
+        with self._node.lock:
             keys = table.snapshot(by_use=True) if table.budget.sizes[GHOST] else iter(())
         while now() < end_s and (values := self._next_entries(keys, LIVE)) is not None:
             for some in portions(values, _STEP):
@@ -287,16 +279,16 @@ class OverflowStore(EvictedValues):
             kept = self._latest(failed)
             self._has_dropped |= len(kept) < len(failed)
             failed = kept
-        with self._lock:
+        with self._node.lock:
             writing = self._writing = failed | self._evicted.take()
         values, unwritten = list(writing.items()), set[Key]()
         rng.shuffle(values)
         for some in portions(values, min(_STEP, len(values) // _PORTIONS + 1)):
-            with self._lock:
+            with self._node.lock:
                 current = [(key, self._current(key, entry[:2]), entry) for key, entry in some]
             entries = [(key, (*new[:STATE], *old[STATE:])) for key, new, old in current if new is not None]
             unwritten.update(self._ensure(client, entries))
-            with self._lock:
+            with self._node.lock:
                 for key, entry in some:
                     # If a lookup has taken the value back into memory meanwhile, remember that the store has a record
                     # of it. `_poll_loaded` then has the record removed when the entry is replaced or deleted.
@@ -311,7 +303,7 @@ class OverflowStore(EvictedValues):
         Returns the keys for which that has failed.
         """
         named = {self._records.name(entry[:2]): (key, entry) for key, entry in entries}
-        wall_ms, short, absent, failed = self._clock.reading().wall_ms, [], [], []
+        wall_ms, short, absent, failed = self._node.clock.reading().wall_ms, [], [], []
         for (name, (_, entry)), ttl_ms in zip(named.items(), client.ttls(named), strict=True):
             left_ms = max(0, entry[EXPIRES] - wall_ms) if entry[EXPIRES] else _LEASE_MS
             granted_ms = min(left_ms + _MARGIN_MS, _LEASE_MS)
@@ -331,14 +323,14 @@ class OverflowStore(EvictedValues):
         """Remove the records of replaced entries, and renew those of touched ones."""
         again: list[tuple[tuple[int, int], Key | None]] = []
         for _ in range(0, len(self._notes), _STEP):
-            with self._lock:
+            with self._node.lock:
                 notes = [self._notes.popitem() for _ in range(min(_STEP, len(self._notes)))]
                 kept = {v: (key, entry) for v, key in notes if key is not None and (entry := self._current(key, v))}
             left = set(client.remove(self._records.name(version) for version, _ in notes if version not in kept))
             stale = set(self._ensure(client, list(kept.values())))
             if left or stale:
                 again += [(v, key) for v, key in notes if key in stale or self._records.name(v) in left]
-        with self._lock:
+        with self._node.lock:
             for version, key in again[: _MOST_NOTES // 2]:  # the other half is for the shards that work
                 self._note(key, version)
             if len(again) > _MOST_NOTES // 2:
@@ -352,7 +344,7 @@ class OverflowStore(EvictedValues):
         gone = _STEP
         while self._unpolled and gone >= _STEP // 4:
             gone = 0
-            with self._lock:
+            with self._node.lock:
                 for key in self._unpolled[-_STEP:]:
                     if (loaded := self._loaded.get(key)) is None or self._current(key, loaded.version) is None:
                         gone += 1
@@ -362,10 +354,10 @@ class OverflowStore(EvictedValues):
 
     def _confirm_misses(self, client: OverflowClient) -> None:
         """Report records that are still absent, and whose values no other node has sent either."""
-        with self._lock:
-            missed, self._missed, reading, lost = self._missed, [], self._clock.reading(), []
+        with self._node.lock:
+            missed, self._missed, reading, lost = self._missed, [], self._node.clock.reading(), []
             for key, ghost in missed:
-                if self._replica.operations.asks(key, reading):
+                if self._node.replica.operations.asks(key, reading):
                     self._missed.append((key, ghost))
                 elif self._ghost(key) == ghost and self._unwritten(key, ghost) is None:
                     lost.append(self._records.name(ghost[:2]))
@@ -374,9 +366,9 @@ class OverflowStore(EvictedValues):
 
     def _sweep(self, client: OverflowClient) -> None:
         """Renew the records of the next ghosts, enough of them to cover the whole table within 2,000 calls."""
-        table = self._replica.table
-        with self._lock:
-            if self._unswept is None and now() >= self._sweep_s and self._replica.persistence.has_evicted():
+        table = self._node.replica.table
+        with self._node.lock:
+            if self._unswept is None and now() >= self._sweep_s and self._node.replica.persistence.has_evicted():
                 self._unswept, self._sweep_s = table.snapshot(), now() + TIMEOUTS.overflow_sweep_s
             steps = len(table.entries) // (2_000 * _STEP) + 1
         for _ in range(steps):
@@ -384,19 +376,19 @@ class OverflowStore(EvictedValues):
                 self._unswept = None
                 return
             if failed := self._ensure(client, ghosts):
-                with self._lock:
+                with self._node.lock:
                     for key in failed:
                         if (ghost := self._ghost(key)) is not None:
                             self._note(key, ghost[:2])
 
     def _next_entries(self, keys: Iterator[Key], state: int) -> list[tuple[Key, Entry]] | None:
         """Take the next `_STEP` of `keys`, and return their non-regional entries in `state`. None at the end."""
-        with self._lock:
-            found = [(key, self._replica.table.entries.get(key)) for key in islice(keys, _STEP)]
+        with self._node.lock:
+            found = [(key, self._node.replica.table.entries.get(key)) for key in islice(keys, _STEP)]
         chosen = [(key, entry) for key, entry in found if entry and entry[STATE] == state and key_region(key) is None]
         return chosen if found else None
 
     def _current(self, key: Key, version: tuple[int, int]) -> Entry | None:
         """The entry of `key`, if it still has this version and has not ended."""
-        entry = self._replica.table.entries.get(key)
+        entry = self._node.replica.table.entries.get(key)
         return entry if entry is not None and entry[:2] == version and entry[STATE] in (LIVE, GHOST) else None

@@ -4,7 +4,6 @@
 callers wait until their changes are on disk. How often the thread saves is in `crdtcache.timeouts`.
 
 `folder_lock` keeps other processes out. `outdated_folder` and `missed_writes` keep a folder from undoing later writes.
-`aside` keeps the files of such a folder.
 
 `early_load` opens a folder that the former replica of the host still has. `snapshots` freezes the files for a
 joiner, where they arrive as an `incoming_copy`.

@@ -10,7 +10,6 @@ or as used.
 
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import AbstractContextManager
 from functools import partial
 from itertools import batched, compress, repeat
 from math import inf
@@ -25,9 +24,9 @@ from crdtcache.core.map.checkpoint import Accounted, Recent
 from crdtcache.core.map.entry_columns import EntryColumns
 from crdtcache.core.map.forgotten_horizon import Piece
 from crdtcache.core.replica import Replica
-from crdtcache.process.clocks import TimeSource
 from crdtcache.storage.change_log.change_log_file import ChangeLogFile, Staged, Unreadable, staging_for
 from crdtcache.storage.change_log.disk_format import Row, decode_accounted, decode_row, ghost_of
+from crdtcache.storage.node_parts import NodeParts
 from crdtcache.storage.saving.folder_lock import SavePoint
 from crdtcache.storage.value_log.bulk_reader import BulkReader
 from crdtcache.storage.value_log.log import ValueLog
@@ -115,7 +114,7 @@ class _Survey:
 
 
 class Replay:
-    """Restores `replica` from `database` and `values`. `lock` is that of the node.
+    """Restores the replica of `node` from `database` and `values`.
 
     `after_step` is called often, without the lock, and gets a few words on how far the load is. `read_rows` has the
     hashes of the rows that the replica has loaded before. They are skipped.
@@ -125,9 +124,7 @@ class Replay:
         self,
         database: ChangeLogFile,
         values: ValueLog,
-        replica: Replica,
-        lock: AbstractContextManager[object],
-        clock: TimeSource,
+        node: NodeParts,
         after_step: Callable[[str], object],
         read_rows: frozenset[int] = frozenset(),
     ) -> None:
@@ -136,10 +133,8 @@ class Replay:
         self._read_rows = read_rows
         self._database = database
         self._values = values
-        self._reader = BulkReader(values, replica.profile.limits.value_bytes)
-        self._replica = replica
-        self._lock = lock
-        self._clock = clock
+        self._reader = BulkReader(values, node.replica.profile.limits.value_bytes)
+        self._node = node
         self._after_step = after_step
         self._whole = True
         self._has_room = True  # for values from the value log
@@ -155,8 +150,8 @@ class Replay:
 
         `is_early`: the process that has saved the file still runs (`early_load`).
         """
-        persistence = self._replica.persistence
-        survey = _Survey(self._replica, self._values)
+        persistence = self._node.replica.persistence
+        survey = _Survey(self._node.replica, self._values)
         context, self._whole = self._database.load(partial(self._survey_row, survey), latest_first=True)
         if not self._whole:
             raise Unreadable("a part of it is damaged")
@@ -164,26 +159,26 @@ class Replay:
         if SavePoint(self._database.next_row - 1, saved.clear_version[0] if saved else 0).is_behind(last_save):
             raise Unreadable("it has lost its latest changes")
         if saved is not None and is_early:
-            saved = saved.copied_by(self._replica.origin)
+            saved = saved.copied_by(self._node.replica.origin)
         continues = self._begin(saved, has_entries=survey.changes > 0)
         survey.finish()
         self._restore_keys(survey)
         self._restore_recent(survey)
         for piece in reversed(survey.horizon):
-            with self._lock:
+            with self._node.lock:
                 persistence.restore_horizon(piece, self._stamp)
         # Restoring a clear may also hide keys that were written after it. Finish it, so that they are visible again.
-        while self._replica.report.is_clearing:
-            with self._lock:
-                persistence.clear_step(self._clock.reading())
+        while self._node.replica.report.is_clearing:
+            with self._node.lock:
+                persistence.clear_step(self._node.clock.reading())
             self._after_step("removing cleared keys")
-        with self._lock:
+        with self._node.lock:
             adopted = persistence.account(saved, whole=self._whole)
             if saved is not None:
-                persistence.watch_if_outlived(saved, self._clock.reading())
+                persistence.watch_if_outlived(saved, self._node.clock.reading())
             is_older = saved is not None and not saved.origin  # releases up to 0.8.0 save none
             if is_older:
-                persistence.note_older_tags(self._clock.reading())
+                persistence.note_older_tags(self._node.clock.reading())
         if is_older:
             self._flag_older_sessions()
         if not self._whole:
@@ -193,11 +188,11 @@ class Replay:
         return adopted and continues and survey.changes <= _OVERGROWN * survey.keys + _FEW_CHANGES
 
     def _flag_older_sessions(self) -> None:
-        with self._lock:
-            keys = self._replica.table.snapshot(by_use=True)
+        with self._node.lock:
+            keys = self._node.replica.table.snapshot(by_use=True)
         while True:
-            with self._lock:
-                if not self._replica.persistence.flag_older_sessions(keys, self._clock.reading()):
+            with self._node.lock:
+                if not self._node.replica.persistence.flag_older_sessions(keys, self._node.clock.reading()):
                     return
             self._after_step("looking for the sessions of an earlier release")
 
@@ -208,17 +203,16 @@ class Replay:
         return is_readable
 
     def _begin(self, saved: Accounted | None, *, has_entries: bool) -> bool:
-        persistence = self._replica.persistence
+        persistence = self._node.replica.persistence
         if saved is not None:
             self._clear_version = saved.clear_version
             self._stamp = saved.stamp
-        with self._lock:
+        with self._node.lock:
             continues = persistence.track()
-            if has_entries and not (self._whole and saved is not None and saved.isolated):
+            if has_entries and not (saved is not None and saved.isolated):
                 persistence.inherit_members()
-        if any(
-            self._clear_version
-        ):  # the clear may have left no entry, and then no batch would restore its clear version
+        # The clear may have left no entry, and then no batch would restore its clear version.
+        if any(self._clear_version):
             self._restore(EntryColumns())
         return continues
 
@@ -237,7 +231,7 @@ class Replay:
             if data is None:
                 self._whole = False
                 continue
-            row = decode_row(data, self._replica.profile.limits.value_bytes)
+            row = decode_row(data, self._node.replica.profile.limits.value_bytes)
             yield self._without_copies(row.stored.where(mask))
 
     def _without_copies(self, entries: EntryColumns) -> EntryColumns:
@@ -247,27 +241,28 @@ class Replay:
         pairs = entries.pairs()
         for place, (key, entry) in enumerate(pairs):
             if _is_in_both_logs(key, entry, self._values):
-                pairs[place] = (key, ghost_of(entry, self._replica.tuning.inline_bytes))
+                pairs[place] = (key, ghost_of(entry, self._node.replica.tuning.inline_bytes))
         return EntryColumns.of(pairs)
 
     def _restore(self, entries: EntryColumns) -> None:
-        with self._lock:
-            self._replica.persistence.restore(entries, self._clock.reading(), self._clear_version, self._stamp)
+        node = self._node
+        with node.lock:
+            node.replica.persistence.restore(entries, node.clock.reading(), self._clear_version, self._stamp)
 
     def _restore_recent(self, survey: _Survey) -> None:
-        persistence = self._replica.persistence
-        step = self._replica.tuning.step_entries
+        persistence = self._node.replica.persistence
+        step = self._node.replica.tuning.step_entries
         done = 0
         for keys in map(list, batched(survey.recent, step, strict=False)):
             for batch in self._with_values(keys, [*map(survey.recent.__getitem__, keys)], survey.used_entries):
-                with self._lock:
-                    self._has_room &= persistence.restore_recent(batch, self._clock.reading(), self._stamp)
+                with self._node.lock:
+                    self._has_room &= persistence.restore_recent(batch, self._node.clock.reading(), self._stamp)
                 done += len(batch.keys)
                 self._after_step(f"{done:,} of {len(survey.recent):,} recent values")
 
     def _with_values(self, keys: list[Key], were_used: list[bool], staged: Staged) -> Iterator[Recent]:
         """Yield `keys` with their values, of which about a megabyte is read at a time."""
-        ghosts = list(map(self._replica.table.entries.get, keys))
+        ghosts = list(map(self._node.replica.table.entries.get, keys))
         start = 0
         while start < len(keys):
             found = self._reader.read(keys[start:], ghosts[start:]) if self._has_room else [None] * len(keys[start:])

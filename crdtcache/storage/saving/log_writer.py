@@ -6,7 +6,6 @@ delete it too. The values are synced before that transaction commits, so it name
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import AbstractContextManager
 from itertools import chain
 from typing import Final
 
@@ -14,10 +13,8 @@ from crdtcache.core.entry import GHOST, LIVE, STATE, VALUE, Entry, Key, is_pinne
 from crdtcache.core.map.checkpoint import Accounted
 from crdtcache.core.map.entry_columns import EntryColumns
 from crdtcache.core.order import may_pin_any
-from crdtcache.core.replica import Replica
 from crdtcache.core.value_bytes import wire_size
 from crdtcache.native import untracked
-from crdtcache.process.clocks import TimeSource
 from crdtcache.storage.change_log.change_log_file import ChangeLogFile, Unreadable
 from crdtcache.storage.change_log.disk_format import (
     Change,
@@ -30,6 +27,7 @@ from crdtcache.storage.change_log.disk_format import (
     split,
 )
 from crdtcache.storage.evicted_values import EvictedValues
+from crdtcache.storage.node_parts import NodeParts
 from crdtcache.storage.saving.commits import Commits
 from crdtcache.storage.saving.folder_lock import SavePoint
 from crdtcache.storage.saving.log_compaction import Compaction, order_of_use
@@ -42,7 +40,7 @@ _PART: Final = 65_536  # the most unsaved changes in one dict; resizing one of a
 
 
 class LogWriter:
-    """Saves the changes of `replica`. `lock` is that of the node. After an exception, `database` must be rewritten.
+    """Saves the changes of `node`. After an exception, `database` must be rewritten.
 
     `evicted` is where evicted values go. `progress` is called whenever the disk has answered.
     """
@@ -52,18 +50,14 @@ class LogWriter:
         database: ChangeLogFile,
         keeper: ValueKeeper,
         evicted: EvictedValues,
-        replica: Replica,
-        lock: AbstractContextManager[object],
-        clock: TimeSource,
+        node: NodeParts,
         commits: Commits,
         progress: Callable[[], object],
     ) -> None:
         self._database = database
         self._keeper = keeper
         self._evicted = evicted
-        self._replica = replica
-        self._lock = lock
-        self._clock = clock
+        self._node = node
         self._commits = commits
         self._progress = progress
         self._parts = keeper.unsaved
@@ -86,10 +80,10 @@ class LogWriter:
 
     def skip_save(self) -> bool:
         """If neither the last save nor the next has anything to write, count that as done. False otherwise."""
-        with self._lock:
-            if self._idle_at != self._replica.report.journal.replaced or self.is_compacting:
+        with self._node.lock:
+            if self._idle_at != self._node.replica.report.journal.replaced or self.is_compacting:
                 return False
-            if self._replica.persistence.unsaved(self._accounted.clear_version):
+            if self._node.replica.persistence.unsaved(self._accounted.clear_version):
                 return False
             self._number = self._commits.take()
         self._commits.save(self._number)  # a successor awaits a silent member until a save follows its last frame
@@ -109,9 +103,9 @@ class LogWriter:
         Missed writes change a key once, or twice with its eviction. More changes come from overwrites beside the
         transfer, which would fill the disk. The caller holds the lock, unless there are no changes.
         """
-        keys = len(self._replica.table.entries)
+        keys = len(self._node.replica.table.entries)
         adds_keys = changes >= _FILLING and keys - self._keys >= _NEW_SHARE * changes
-        is_catching_up = changes > 0 and self._replica.persistence.is_catching_up()
+        is_catching_up = changes > 0 and self._node.replica.persistence.is_catching_up()
         self._caught_up = self._caught_up + changes if is_catching_up else 0
         self._is_filling = adds_keys or 0 < self._caught_up <= 2 * keys
         self._keys = keys
@@ -121,32 +115,32 @@ class LogWriter:
 
         The parts keep overwritten values alive, so their total size is limited.
         """
-        self._most_values = max(self._most_values, self._replica.table.budget.live)
-        journal = self._replica.report.journal
+        self._most_values = max(self._most_values, self._node.replica.table.budget.live)
+        journal = self._node.replica.report.journal
         if len(journal.unsaved or ()) > _PART:
-            with self._lock:
+            with self._node.lock:
                 if journal.unsaved is not None and sum(map(len, self._parts)) + _PART < self._most_values:
-                    self._parts.append(self._replica.persistence.checkpoint().entries)
+                    self._parts.append(self._node.replica.persistence.checkpoint().entries)
 
     def save(self, *, compacts: bool = True) -> int:
         """Save the changes, with the next piece of a compaction. Returns the number of the checkpoint.
 
         Raises `Unreadable` instead if the replica has given up the folder's entries, so that those stay in the file.
         """
-        if self._replica.persistence.take_verdict():
+        if self._node.replica.persistence.take_verdict():
             raise Unreadable("the hosts that went on without it are back without their disks")
         if compacts and self._compaction is None and self._is_compaction_due():
-            with self._lock:
-                self._compaction = Compaction(self._replica, self._database.next_row)
+            with self._node.lock:
+                self._compaction = Compaction(self._node.replica, self._database.next_row)
             self._has_changed = False
         compaction = self._compaction if compacts else None
         if compaction is not None:
             self._save_with(compaction)
             return self._number
-        with self._lock:
-            is_due = self._parts or self._replica.persistence.unsaved(self._accounted.clear_version)
+        with self._node.lock:
+            is_due = self._parts or self._node.replica.persistence.unsaved(self._accounted.clear_version)
             self._number = self._commits.take()
-            self._idle_at = None if is_due else self._replica.report.journal.replaced
+            self._idle_at = None if is_due else self._node.replica.report.journal.replaced
         if is_due:
             self._has_changed = True
             self._commit(self._checkpoint({}))
@@ -158,11 +152,11 @@ class LogWriter:
 
     def _save_with(self, compaction: Compaction) -> None:
         piece: dict[Key, Entry | None] = {}
-        backlog = sum(map(len, self._parts)) + len(self._replica.report.journal.unsaved or ())
+        backlog = sum(map(len, self._parts)) + len(self._node.replica.report.journal.unsaved or ())
         self._has_changed |= backlog > 0 and compaction.has_begun
         while compaction.has_entries and len(piece) <= backlog:  # so that it keeps ahead of the writes
-            with self._lock:
-                entries = compaction.next_entries(self._clock.reading())
+            with self._node.lock:
+                entries = compaction.next_entries(self._node.clock.reading())
             piece |= entries
         rows = compaction.next_rows()
         if self._commit(chain(self._checkpoint(piece), rows), compaction.outdated_below):
@@ -171,16 +165,16 @@ class LogWriter:
 
     def rewrite(self) -> int:
         """Replace the whole log in one transaction, because the replica does not continue from it."""
-        with self._lock:
-            dropped = self._replica.persistence.checkpoint()  # this also begins to record changes
+        with self._node.lock:
+            dropped = self._node.replica.persistence.checkpoint()  # this also begins to record changes
             self._parts.clear()
-            compaction = Compaction(self._replica, self._database.next_row)
+            compaction = Compaction(self._node.replica, self._database.next_row)
         del dropped  # freed outside the lock, since that may take long
 
         def rows() -> Iterator[bytes]:
             while compaction.has_entries:
-                with self._lock:
-                    piece = compaction.next_entries(self._clock.reading())
+                with self._node.lock:
+                    piece = compaction.next_entries(self._node.clock.reading())
                     waiting = self._evicted.waiting()
                 self._keeper.write_evicted()
                 yield from self._rows(piece, waiting)
@@ -194,21 +188,21 @@ class LogWriter:
 
     def save_order(self) -> None:
         """Save the order of use. Without it, the next process would evict first what was written first."""
-        if self._replica.table.budget.live:
-            with self._lock:
-                rows = order_of_use(self._replica)
+        if self._node.replica.table.budget.live:
+            with self._node.lock:
+                rows = order_of_use(self._node.replica)
             self._has_changed = True
             self._commit(chain(self._checkpoint({}), rows))
 
     def _checkpoint(self, piece: dict[Key, Entry | None]) -> Iterator[bytes]:
         """Yield the rows of all changes until now and of `piece`. Afterwards the changes are the first of `_parts`."""
-        persistence = self._replica.persistence
-        with self._lock:
+        persistence = self._node.replica.persistence
+        with self._node.lock:
             checkpoint = persistence.checkpoint()
             self._parts.append(checkpoint.entries)
             parts = list(self._parts)
             self._note_growth(sum(map(len, parts)))
-            horizon = persistence.horizon(self._clock.reading())
+            horizon = persistence.horizon(self._node.clock.reading())
             waiting = self._evicted.waiting()
             self._number = self._commits.take()
         self._context = encode_accounted(checkpoint.accounted)
@@ -236,14 +230,14 @@ class LogWriter:
 
         keeper.room.begin(self._database.size)
         is_compact = self._database.save(with_room(), lambda: self._context, outdated_below, anew=anew)
-        with self._lock:
-            self._replica.persistence.note_saved(self._accounted)
+        with self._node.lock:
+            self._node.replica.persistence.note_saved(self._accounted)
         keeper.room.begin(self._database.size)
         keeper.cleaner.retire(self._parts.pop(0))
         return is_compact
 
     def _rows(self, changes: Mapping[Key, Entry | None], waiting: Iterable[Mapping[Key, Entry]]) -> Iterator[bytes]:
-        step = self._replica.tuning.step_entries
+        step = self._node.replica.tuning.step_entries
         if self._keeper.takes_values:
             return map(self._row_without_values, portions(changes.items(), step))
         size = sum(wire_size(entry[VALUE]) for values in waiting for entry in list(values.values()))
@@ -256,7 +250,7 @@ class LogWriter:
 
         Pins and sessions stay in the row, so that a restart brings all of them back to memory.
         """
-        inline_bytes = self._replica.tuning.inline_bytes
+        inline_bytes = self._node.replica.tuning.inline_bytes
         stored, forgotten = split(changes)
         count = len(stored.keys)
         if LIVE not in stored.states:

@@ -12,7 +12,7 @@ import json
 import logging
 import os
 from collections.abc import Callable
-from contextlib import AbstractContextManager, closing, suppress
+from contextlib import closing, suppress
 from pathlib import Path
 
 from xxhash import xxh32_hexdigest
@@ -21,9 +21,9 @@ from crdtcache.core.map.checkpoint import Accounted
 from crdtcache.core.members.redial import host_of
 from crdtcache.core.replica import Replica
 from crdtcache.core.report import Peer
-from crdtcache.process.clocks import TimeSource
 from crdtcache.process.files import RandomAccessFile, sync_folder
 from crdtcache.storage.change_log.change_log_file import ENTRIES
+from crdtcache.storage.node_parts import NodeParts
 from crdtcache.storage.saving.folder_lock import Holder
 
 type _Versions = list[tuple[int, int]]
@@ -51,29 +51,18 @@ def _may_have_pid(peer: Peer, pid: int) -> bool:
 
 
 class MissedWrites:
-    """The notes in `folder`: the one that `replica` leaves, and those that it finds. `lock` is that of the node.
+    """The notes in `folder`: the one that `node` leaves, and those that it finds.
 
     A folder that `is_durable` is never set aside, as in `OutdatedMark`. `is_private`: the node shares its cache with
     no other, so the holder may be a second run of the same program, with a cache of its own.
     """
 
-    def __init__(
-        self,
-        folder: Path,
-        replica: Replica,
-        lock: AbstractContextManager[object],
-        clock: TimeSource,
-        *,
-        is_durable: bool,
-        is_private: bool,
-    ) -> None:
+    def __init__(self, folder: Path, node: NodeParts, *, is_durable: bool, is_private: bool) -> None:
         self._folder = folder
-        self._replica = replica
-        self._lock = lock
-        self._clock = clock
+        self._node = node
         self._is_durable = is_durable
         self._is_private = is_private
-        self._prefix = f"missed-{xxh32_hexdigest(replica.profile.cluster.encode('utf-8', 'surrogatepass'))}-"
+        self._prefix = f"missed-{xxh32_hexdigest(node.replica.profile.cluster.encode('utf-8', 'surrogatepass'))}-"
         self._holder: Holder | None = None  # set while this replica runs without its folder
         self._noted: _Versions = []
         self._found: list[Path] = []
@@ -83,7 +72,7 @@ class MissedWrites:
 
     def watch(self, holder: Holder | None) -> None:
         """Note that `holder` has the folder. None: the folder is this replica's now, or that of another cluster."""
-        is_ours = holder is not None and holder.cluster in ("", self._replica.profile.cluster)
+        is_ours = holder is not None and holder.cluster in ("", self._node.replica.profile.cluster)
         self._holder = holder if is_ours and not self._is_durable else None
 
     def is_due(self) -> bool:
@@ -97,7 +86,7 @@ class MissedWrites:
         missed = self._missed()
         if missed == self._noted:
             return
-        path = self._folder / f"{self._prefix}{self._replica.origin:016x}"
+        path = self._folder / f"{self._prefix}{self._node.replica.origin:016x}"
         try:
             if missed:
                 _write(path, missed)
@@ -113,8 +102,8 @@ class MissedWrites:
         """The latest write of each origin, if the holder may never get it."""
         if (holder := self._holder) is None:
             return []
-        with self._lock:
-            replica = self._replica
+        with self._node.lock:
+            replica = self._node.replica
             if not replica.persistence.is_ahead_of_disk():
                 return []
             peer = peer_that_holds(replica, holder)
@@ -145,19 +134,19 @@ class MissedWrites:
         noted += self._noted  # a folder that was read-only has not taken this replica's own note
         if saved is not None:
             noted = _lacking(saved, noted)
-        with self._lock:
+        with self._node.lock:
             return bool(noted) and not self._overrides(saved, noted)
 
     def _overrides(self, saved: Accounted | None, noted: _Versions) -> bool:
         """Whether this replica has the `noted` writes, and will refuse the older entries of the folder."""
-        replica = self._replica
+        replica = self._node.replica
         has_seen = replica.report.has_seen
         if not all(map(has_seen, noted)):
             return False
         if saved is not None and all(has_seen((last, origin)) for origin, last, _ in saved.frontiers):
             return True
         # A replica that has never seen an entry refuses it only while it has the later version of that key.
-        is_young = self._clock.reading().wall_ms - replica.profile.generation < replica.tuning.min_dead_age_ms // 2
+        is_young = self._node.clock.reading().wall_ms - replica.profile.generation < replica.tuning.min_dead_age_ms // 2
         journal = replica.report.journal
         return is_young and not (journal.evicted or journal.unsafe_gc or journal.shed)
 

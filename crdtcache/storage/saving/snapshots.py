@@ -14,17 +14,17 @@ import tempfile
 import threading
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import contextmanager
 from itertools import batched
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from crdtcache.core.entry import LIVE, STATE
-from crdtcache.core.replica import Replica
 from crdtcache.core.wire.regional import has_regional, is_foreign
 from crdtcache.process.files import RandomAccessFile
 from crdtcache.storage.backup.files import SCRATCH
 from crdtcache.storage.change_log.change_log_file import ENTRIES, ChangeLogFile
+from crdtcache.storage.node_parts import NodeParts
 from crdtcache.storage.saving.log_writer import LogWriter
 from crdtcache.storage.value_log.log import ValueLog
 from crdtcache.storage.value_log.reader_thread import DiskValues
@@ -136,12 +136,9 @@ class SnapshotOrder:
 class Snapshots:
     """The orders for the folder of `disk_values`. `wake` makes the thread that saves call `serve` soon."""
 
-    def __init__(
-        self, disk_values: DiskValues, replica: Replica, lock: AbstractContextManager[object], wake: Callable[[], None]
-    ) -> None:
+    def __init__(self, disk_values: DiskValues, node: NodeParts, wake: Callable[[], None]) -> None:
         self._disk_values = disk_values
-        self._replica = replica
-        self._lock = lock
+        self._node = node
         self._wake = wake
         self._orders: deque[SnapshotOrder] = deque()
 
@@ -182,13 +179,13 @@ class Snapshots:
 
     def _has_foreign_values(self, values: ValueLog) -> bool:
         """Whether the folder has come from another region, whose regional values (H1) must spread no further."""
-        table = self._replica.table
-        region = self._replica.profile.region
-        with self._lock:
+        table = self._node.replica.table
+        region = self._node.replica.profile.region
+        with self._node.lock:
             snapshot = table.snapshot()
         for keys in batched(snapshot, _STEP_KEYS, strict=False):
             foreign = [key for key in keys if is_foreign(key, region)] if has_regional([*keys]) else []
-            with self._lock:
+            with self._node.lock:
                 entries = list(map(table.entries.get, foreign))
             for key, entry in zip(foreign, entries, strict=True):
                 if entry is not None and (entry[STATE] == LIVE or values.has(key, entry)):
@@ -196,8 +193,8 @@ class Snapshots:
         return False
 
     def _make(self, database: ChangeLogFile, keeper: ValueKeeper, writer: LogWriter) -> Snapshot | str:
-        with self._lock:
-            self._replica.persistence.shared()
+        with self._node.lock:
+            self._node.replica.persistence.shared()
         writer.save_order()  # for the inherited order (V3), so that the joiner has the same values in memory
         try:
             return Snapshot(self._disk_values.folder, database, keeper.values)

@@ -4,15 +4,13 @@ import errno
 import sqlite3
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping
-from contextlib import AbstractContextManager
 from functools import partial
 from typing import Final
 
 from crdtcache.core.entry import DEAD, STATE, VALUE, Entry, Key
-from crdtcache.core.replica import Replica
 from crdtcache.core.value_bytes import wire_size
-from crdtcache.process.clocks import TimeSource
 from crdtcache.storage.change_log.disk_format import portions
+from crdtcache.storage.node_parts import NodeParts
 from crdtcache.storage.sqlite_file import is_damage
 from crdtcache.storage.value_log.disk_room import DiskRoom
 from crdtcache.storage.value_log.log import ValueLog
@@ -28,20 +26,11 @@ _STEPS_PER_PAGE: Final = 3  # of freeing, for each page that a save has written;
 
 
 class ValueKeeper:
-    """Writes to `values`, the open value log of `disk_values`. `lock` is that of the node."""
+    """Writes to `values`, the open value log of `disk_values`."""
 
-    def __init__(
-        self,
-        disk_values: DiskValues,
-        values: ValueLog,
-        replica: Replica,
-        lock: AbstractContextManager[object],
-        clock: TimeSource,
-    ) -> None:
+    def __init__(self, disk_values: DiskValues, values: ValueLog, node: NodeParts) -> None:
         self._disk_values = disk_values
-        self._replica = replica
-        self._lock = lock
-        self._clock = clock
+        self._node = node
         self._retry_s = 0.0
         self._sweep_s = 0.0
         #: Whether `tidy` has outdated values left to erase.
@@ -51,11 +40,11 @@ class ValueKeeper:
         self.room = DiskRoom(disk_values.folder)
         #: The changes that were taken from the replica and are not saved yet, the oldest first.
         self.unsaved: list[dict[Key, Entry | None]] = []
-        self.cleaner = Cleaner(values, replica, lock, clock, disk_values.most_bytes, self._is_unsaved)
+        self.cleaner = Cleaner(values, node, disk_values.most_bytes, self._is_unsaved)
         self.cleaner.set_limit(self.room.left())
 
     def _is_unsaved(self, key: Key) -> bool:
-        return key in (self._replica.report.journal.unsaved or ()) or any(key in part for part in self.unsaved)
+        return key in (self._node.replica.report.journal.unsaved or ()) or any(key in part for part in self.unsaved)
 
     # ---- writing --------------------------------------------------------------------------------------------------
 
@@ -69,12 +58,12 @@ class ValueKeeper:
         """Write the evicted values that wait. They are dropped if the changes `before` them need their room."""
         with self._disk_values.unwritten() as evicted:
             reserved = _size_of(before.items()) if before and evicted else 0
-            for some in portions(self._without_old(evicted).items(), self._replica.tuning.step_entries):
+            for some in portions(self._without_old(evicted).items(), self._node.replica.tuning.step_entries):
                 if self.make_room(reserved + _size_of(some)):
                     self.values.add(some)
                 else:
-                    with self._lock:
-                        self._replica.persistence.drop_ghosts([key for key, _ in some], self._clock.reading())
+                    with self._node.lock:
+                        self._node.replica.persistence.drop_ghosts([key for key, _ in some], self._node.clock.reading())
 
     def _without_old(self, evicted: Mapping[Key, Entry]) -> Mapping[Key, Entry]:
         """Leave to the migration what it will move anyway. Otherwise lookups alone could fill the disk with copies."""
@@ -186,7 +175,7 @@ class ValueKeeper:
                 raise OSError(errno.ENOSPC, "there is no room to move the values of an earlier release")
 
     def _current(self, key: Key) -> Entry | None:
-        entry = self._replica.table.entries.get(key)
+        entry = self._node.replica.table.entries.get(key)
         return entry if entry is not None and entry[STATE] != DEAD else None
 
 

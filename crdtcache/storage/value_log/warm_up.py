@@ -10,9 +10,8 @@ or nil if the member lacks that value.
 
 from array import array
 from collections.abc import Callable, Generator, Iterator
-from contextlib import AbstractContextManager
 from itertools import islice
-from typing import Final, Protocol
+from typing import Final, NamedTuple
 
 import msgpack
 
@@ -21,12 +20,11 @@ from crdtcache.core.entry import GHOST, LIVE, ORIGIN, STAMP, STATE, TOUCH, VALUE
 from crdtcache.core.full_cache.last_use import LastUses, merged
 from crdtcache.core.full_cache.warm_up import REPLY_BYTES
 from crdtcache.core.link_state import Link
-from crdtcache.core.replica import Replica
 from crdtcache.core.value_bytes import part_of, value_of, wire_size
 from crdtcache.core.wire.fields import FrameError, as_bytes, as_list, as_number
 from crdtcache.core.wire.messages import Warm
 from crdtcache.core.wire.regional import is_foreign
-from crdtcache.process.clocks import TimeSource
+from crdtcache.storage.node_parts import NodeParts
 
 type _Entries = list[tuple[Key, Entry]]
 type _Steps[T] = Generator[bool, None, T]  # each step yields whether the next one can follow at once
@@ -35,17 +33,14 @@ _STEP_KEYS: Final = 1_024  # the keys that are looked up each time the lock is h
 _VERSION_BYTES: Final = 24  # what a request takes beside each key
 
 
-class Disk(Protocol):
+class Disk(NamedTuple):
     """The evicted values of one folder. Each is found by its key, and the version of the given entry."""
 
-    def has(self, key: Key, entry: Entry, /) -> bool:
-        """Whether the value is here."""
-
-    def read(self, key: Key, entry: Entry, /) -> Entry | None:
-        """`entry` with its value, or None. It does not count as a use."""
-
-    def add_older(self, values: _Entries, /) -> bool:
-        """Add values that are to be dropped before all present ones. False if there is no room for them."""
+    has: Callable[[Key, Entry], bool]
+    #: The entry with its value, or None. It does not count as a use.
+    read: Callable[[Key, Entry], Entry | None]
+    #: Adds values that are to be dropped before all present ones. False if there is no room for them.
+    add_older: Callable[[_Entries], bool]
 
 
 class _NotServed(Exception):
@@ -53,39 +48,29 @@ class _NotServed(Exception):
 
 
 class DiskCopy:
-    """Fills `disk` from the members, and serves their copies. `changed` wakes the driver; `lock` is the node's."""
+    """Fills `disk` from the members, and serves their copies."""
 
-    def __init__(
-        self,
-        disk: Disk,
-        replica: Replica,
-        lock: AbstractContextManager[object],
-        clock: TimeSource,
-        changed: Callable[[], object],
-    ) -> None:
+    def __init__(self, disk: Disk, node: NodeParts) -> None:
         self._disk = disk
-        self._replica = replica
-        self._warm_up = replica.warm_up
-        self._lock = lock
-        self._clock = clock
-        self._changed = changed
+        self._node = node
+        self._warm_up = node.replica.warm_up
         self._steps = self._copy_from_members()
 
     def step(self) -> bool:
         """Answer the waiting requests, and do one step of the own copy. Returns whether another one is due at once."""
-        with self._lock:
+        with self._node.lock:
             requests = self._warm_up.requests()
         for link, request in requests:
             data = self._read(request)
-            with self._lock:
+            with self._node.lock:
                 self._warm_up.answer(link, request, data)
-            self._changed()
+            self._node.changed()
         return next(self._steps)
 
     def _read(self, request: Warm) -> bytes:
         """The reply to `request`."""
-        with self._lock:
-            entries = [self._replica.table.entries.get(key) for key, _, _ in request.versions]
+        with self._node.lock:
+            entries = [self._node.replica.table.entries.get(key) for key, _, _ in request.versions]
         items: list[tuple[int, bytes] | None] = []
         room = REPLY_BYTES
         for (key, stamp, origin), entry in zip(request.versions, entries, strict=True):
@@ -100,7 +85,7 @@ class DiskCopy:
         return data
 
     def _item(self, key: Key, entry: Entry, largest: int) -> tuple[int, bytes] | None:
-        if entry[STATE] not in (LIVE, GHOST) or is_foreign(key, self._replica.profile.region):
+        if entry[STATE] not in (LIVE, GHOST) or is_foreign(key, self._node.replica.profile.region):
             return None
         saved = entry if entry[STATE] == LIVE else self._disk.read(key, entry)
         if saved is None:
@@ -112,7 +97,7 @@ class DiskCopy:
 
     def _copy_from_members(self) -> Iterator[bool]:
         while True:
-            with self._lock:
+            with self._node.lock:
                 link = self._warm_up.source()
             if link is None:
                 yield False
@@ -123,9 +108,9 @@ class DiskCopy:
                 was_served = True
             except _NotServed:
                 pass  # the next member is asked for the rest
-            with self._lock:
+            with self._node.lock:
                 self._warm_up.end(link, was_served=was_served)
-            self._changed()
+            self._node.changed()
 
     def _copy_from(self, link: Link) -> _Steps[None]:
         """Copy what one member has of the missing values, until the disk is full."""
@@ -141,12 +126,12 @@ class DiskCopy:
 
     def _missing_keys(self) -> _Steps[Iterator[Key]]:
         """The keys whose values are neither in memory nor on the disk, the most recently written or touched first."""
-        region = self._replica.profile.region
-        with self._lock:
-            keys = self._replica.table.snapshot()
+        region = self._node.replica.profile.region
+        with self._node.lock:
+            keys = self._node.replica.table.snapshot()
         runs: list[LastUses] = []
         while True:
-            with self._lock:
+            with self._node.lock:
                 some = list(islice(keys, _STEP_KEYS))
             if not some:
                 return (key for key, _ in merged(runs, latest_first=True))
@@ -159,20 +144,20 @@ class DiskCopy:
             yield True
 
     def _ghosts_of(self, keys: list[Key]) -> _Entries:
-        with self._lock:
-            entries = list(map(self._replica.table.entries.get, keys))
+        with self._node.lock:
+            entries = list(map(self._node.replica.table.entries.get, keys))
         return [(key, entry) for key, entry in zip(keys, entries, strict=True) if entry and entry[STATE] == GHOST]
 
     def _ask(self, link: Link, ghosts: _Entries) -> _Steps[tuple[int, _Entries]]:
         """Request values. Returns for how many of the first `ghosts` the member has answered, and what it had."""
-        versions = _versions_of(ghosts, self._replica.tuning.frame_bytes - 64)
-        with self._lock:
-            reply = self._warm_up.ask(link, versions, self._clock.reading().mono_ns)
-        self._changed()
+        versions = _versions_of(ghosts, self._node.replica.tuning.frame_bytes - 64)
+        with self._node.lock:
+            reply = self._warm_up.ask(link, versions, self._node.clock.reading().mono_ns)
+        self._node.changed()
         while True:
             yield False
-            with self._lock:
-                if not self._warm_up.is_coming(reply, self._clock.reading().mono_ns):
+            with self._node.lock:
+                if not self._warm_up.is_coming(reply, self._node.clock.reading().mono_ns):
                     break
         if not (reply.is_complete and reply.data):
             raise _NotServed

@@ -20,6 +20,7 @@ from crdtcache.core.map import checkpoint
 from crdtcache.core.table import budget, new_table
 from crdtcache.core.table.table import Table
 from crdtcache.node import assembly_of
+from crdtcache.storage.node_parts import NodeParts
 from crdtcache.storage.value_log import bulk_reader
 from crdtcache.storage.value_log.bulk_reader import BulkReader
 from crdtcache.storage.value_log.log import ValueLog
@@ -227,7 +228,9 @@ def test_both_retire_the_same_records(tmp_path, monkeypatch):
         rng = random.Random(1)
         entries = {}
         with closing(ValueLog(folder, 0)) as log:
-            cleaner = Cleaner(log, SimpleNamespace(table=SimpleNamespace(entries=entries)), None, None, 0, None)
+            cleaner = Cleaner(
+                log, NodeParts(SimpleNamespace(table=SimpleNamespace(entries=entries)), None, None, None), 0, None
+            )
             for _ in range(6):
                 saved = dict(random_writes(rng))
                 later = random_writes(rng)[:5]

@@ -7,6 +7,7 @@ from pathlib import Path
 from crdtcache.core.entry import VALUE
 from crdtcache.core.replica import Replica
 from crdtcache.process.clocks import SystemClock
+from crdtcache.storage.node_parts import NodeParts
 from crdtcache.storage.saving.thread import Saver
 from crdtcache.telemetry.progress import StartProgress
 
@@ -26,17 +27,8 @@ class Process:
             rng=random.Random(1),
             reading=reading,
         )
-        self.saver = Saver(
-            folder,
-            self.replica,
-            self.lock,
-            self.clock,
-            0,
-            lambda: None,
-            None,
-            progress=StartProgress(),
-            on_saved=lambda: None,
-        )
+        self.parts = NodeParts(self.replica, self.lock, self.clock, lambda: None)
+        self.saver = Saver(folder, self.parts, 0, None, progress=StartProgress(), on_saved=lambda: None)
 
     def __enter__(self) -> Process:
         self.saver.start(lambda: None)

@@ -13,6 +13,7 @@ from crdtcache.core.map import eviction, forgetting
 from crdtcache.core.replica import Replica
 from crdtcache.core.table import new_table
 from crdtcache.core.table.python_table import PythonTable
+from crdtcache.storage.node_parts import NodeParts
 from crdtcache.storage.value_log.log import ValueLog
 from crdtcache.storage.value_log.reader_thread import DiskValues
 from sim.checks.structure import check_replica
@@ -74,7 +75,7 @@ def test_evictions_leave_the_same_table_and_the_same_work_for_the_disk(table, se
         rng, replica, states = Random(seed), seeded_replica(table, policy), []
         (folder := tmp_path / str(in_batches)).mkdir()
         disk = DiskValues(
-            folder, replica, nullcontext(), None, None, 10**6, bool, save_soon=bool, is_beside_store=False
+            folder, NodeParts(replica, nullcontext(), None, bool), None, 10**6, save_soon=bool, is_beside_store=False
         )
         with closing(ValueLog(folder, 10**6)) as values:
             disk._values = values

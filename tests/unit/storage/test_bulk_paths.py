@@ -56,7 +56,7 @@ def test_a_row_is_the_same_by_columns_and_by_entries(other, monkeypatch):
     def saved():
         written = []
         keeper = SimpleNamespace(write=written.extend, values=SimpleNamespace(has=lambda *_: False))
-        writer = SimpleNamespace(_keeper=keeper, _replica=SimpleNamespace(tuning=Tuning()))
+        writer = SimpleNamespace(_keeper=keeper, _node=SimpleNamespace(replica=SimpleNamespace(tuning=Tuning())))
         changes = [("plain", live_entry(64, 7, 0, TEXT)), ("other", other)]
         return log_writer.LogWriter._row_without_values(writer, changes), written
 

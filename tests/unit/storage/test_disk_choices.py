@@ -65,7 +65,7 @@ def test_many_segments_take_a_hundred_descriptors_and_wasteful_ones_are_merged(t
 
 
 def entries_of(closed_node):
-    return dict(assembly_of(closed_node).roles.disk._replica.table.entries)
+    return dict(assembly_of(closed_node).roles.disk._node.replica.table.entries)
 
 
 def test_large_values_do_not_make_the_segments_of_small_ones_tiny(tmp_path):

@@ -110,7 +110,7 @@ def test_a_value_stays_until_the_write_that_replaces_it_is_saved(tmp_path, monke
     with closing(ValueLog(tmp_path, 10**6)) as values:
         values.add([("key", saved)])
         for unsaved, found in (["key"], saved), ([], None):
-            cleaner = Cleaner(values, process.replica, process.lock, process.clock, 10**6, unsaved.__contains__)
+            cleaner = Cleaner(values, process.parts, 10**6, unsaved.__contains__)
             assert all(cleaner.sweep_step() for _ in range(3))
             assert values.read("key", saved) == found
 
@@ -176,9 +176,9 @@ def test_a_disk_that_is_still_filling_asks_for_memory_only_if_all_keys_would_not
     with node_at(tmp_path / "old", maxsize=10) as node, closing(ValueLog(tmp_path, 200_000)) as new:
         node.update(dict.fromkeys(range(keys), "x" * 1_000))
         disk = assembly_of(node).roles.disk
-        new.add([(key, disk._replica.table.entries[key]) for key in node])
-        watch = DiskWatch(disk.disk_values, new, disk._replica, conditions := Conditions())
-        disk._replica.report.journal.shed += 1
+        new.add([(key, disk._node.replica.table.entries[key]) for key in node])
+        watch = DiskWatch(disk.disk_values, new, disk._node.replica, conditions := Conditions())
+        disk._node.replica.report.journal.shed += 1
         watch.check()
         assert [each.kind for each in conditions.current()] == expected
 

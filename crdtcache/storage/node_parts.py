@@ -1,0 +1,18 @@
+"""What the threads of this folder need of their node."""
+
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from typing import NamedTuple
+
+from crdtcache.core.replica import Replica
+from crdtcache.process.clocks import TimeSource
+
+
+class NodeParts(NamedTuple):
+    """The replica whose entries are stored, and the lock and the clock of its node."""
+
+    replica: Replica
+    lock: AbstractContextManager[object]
+    clock: TimeSource
+    #: Wakes the driver and the waiting lookups after a change of the replica. Call it without the lock.
+    changed: Callable[[], object]
