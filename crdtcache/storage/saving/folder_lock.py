@@ -110,7 +110,7 @@ class FolderLock:
     def holder(self) -> Holder:
         """The other process that has the lock, as far as it is known."""
         described = self._described()
-        if described.name and (described.host != socket.gethostname() or _exists(described.pid)):
+        if described.name and (described.host != socket.gethostname() or Path(f"/proc/{described.pid}").exists()):
             return described
         # The description is missing, is left from a killed process, or comes from another container.
         pid = self._pid_by_kernel()
@@ -145,7 +145,3 @@ def foreign_owner(folder: Path) -> str:
                 return each.owner()
             return f"#{user}"
     return ""
-
-
-def _exists(pid: int) -> bool:
-    return Path(f"/proc/{pid}").exists()

@@ -24,11 +24,8 @@ from crdtcache.storage.value_log.old_values import has_values
 
 def is_empty(folder: Path) -> bool:
     """Whether no node has saved anything in `folder`."""
-    return not ((folder / ENTRIES).exists() or (folder / f"{ENTRIES}-wal").exists() or _has_any_values(folder))
-
-
-def _has_any_values(folder: Path) -> bool:
-    return (folder / VALUES).exists() or has_values(folder)
+    has_files = any((folder / name).exists() for name in (ENTRIES, f"{ENTRIES}-wal", VALUES))
+    return not (has_files or has_values(folder))
 
 
 class IncomingCopy:

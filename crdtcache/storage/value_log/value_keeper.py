@@ -1,18 +1,20 @@
 """What the saving thread does for the value log: it writes values, finds room for them, and tidies up between saves."""
 
 import errno
+import shutil
 import sqlite3
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping
 from functools import partial
+from pathlib import Path
 from typing import Final
 
 from crdtcache.core.entry import DEAD, STATE, VALUE, Entry, Key
 from crdtcache.core.value_bytes import wire_size
+from crdtcache.storage.change_log.change_log_file import ENTRIES
 from crdtcache.storage.change_log.disk_format import portions
 from crdtcache.storage.node_parts import NodeParts
 from crdtcache.storage.sqlite_file import is_damage
-from crdtcache.storage.value_log.disk_room import DiskRoom
 from crdtcache.storage.value_log.log import ValueLog
 from crdtcache.storage.value_log.old_values import OldValues
 from crdtcache.storage.value_log.reader_thread import DiskValues
@@ -21,8 +23,48 @@ from crdtcache.timeouts import TIMEOUTS
 
 _RECORD_BYTES: Final = 60  # about what a record and its slot take beside key and value
 _MIGRATION_MARGIN: Final = 9 / 8  # allows for the slots of segments, and for saves during a migration
+_SLACK_BYTES: Final = 256_000  # disk space kept free for the context and the first pages of a journal
 _SWEEP_STEPS: Final = 4  # a few times a second
 _STEPS_PER_PAGE: Final = 3  # of freeing, for each page that a save has written; a step frees a third at least
+
+
+class DiskRoom:
+    """Computes how much disk space the change log in `folder` needs. It has priority over evicted values.
+
+    Space for a second copy of the log is reserved too, because a rewrite passes the new rows, and the zeroes that erase
+    the old ones, through SQLite's journal.
+    """
+
+    def __init__(self, folder: Path) -> None:
+        self._folder = folder
+        self._file, self._journal = folder / ENTRIES, folder / f"{ENTRIES}-wal"
+        self._log_bytes = self._journal_bytes = 0
+
+    def begin(self, log_bytes: int) -> None:
+        """Record the size of the log, before and after each transaction."""
+        self._log_bytes, self._journal_bytes = log_bytes, _file_size(self._journal)
+
+    def expect(self, size: int) -> None:
+        """Record that the running transaction adds `size` bytes."""
+        self._log_bytes += size
+
+    def left(self) -> int:
+        """The free bytes that the entries do not need; negative if they lack some."""
+        file_grows = max(0, self._log_bytes - _file_size(self._file))
+        journal_grows = max(0, self._journal_bytes + self._log_bytes - _file_size(self._journal))
+        try:
+            free = shutil.disk_usage(self._folder).free
+        except OSError:  # such as a removed folder, which the save itself notices
+            return 1 << 62
+        # The extra tenth allows for pages that SQLite does not fill completely.
+        return free - (file_grows + journal_grows) * 11 // 10 - _SLACK_BYTES
+
+
+def _file_size(path: Path) -> int:
+    try:
+        return path.stat().st_size
+    except FileNotFoundError:
+        return 0
 
 
 class ValueKeeper:

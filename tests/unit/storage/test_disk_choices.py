@@ -11,9 +11,9 @@ import pytest
 from crdtcache.core.entry import live_entry
 from crdtcache.node import assembly_of
 from crdtcache.process.files import RandomAccessFile
-from crdtcache.storage.value_log.disk_room import DiskRoom
 from crdtcache.storage.value_log.log import ValueLog
 from crdtcache.storage.value_log.segment_file import Segment, encode_record, id_of, segments_in
+from crdtcache.storage.value_log.value_keeper import DiskRoom
 from crdtcache.timeouts import TIMEOUTS
 from tests.unit.storage.test_value_log import bytes_in, kinds, node_at, save
 from tests.waiting import eventually
