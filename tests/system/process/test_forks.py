@@ -47,7 +47,7 @@ PRELUDE = """
         for thread in gc.get_objects():
             if type(thread) is TrioLoop and thread.thread in threading.enumerate():
                 reader, writer = os.pipe()
-                thread.token.run_sync_soon(lambda writer=writer: (os.write(writer, plenty), os.close(writer)))
+                thread.call(lambda writer=writer: (os.write(writer, plenty), os.close(writer)))
                 pipes.append(open(reader, "rb"))
                 pipes[-1].read(1)
         just_before()
