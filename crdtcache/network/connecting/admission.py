@@ -79,9 +79,6 @@ class Strangers:
         self._failures = 0.0
         self._failed_s = 0.0
 
-    def __len__(self) -> int:
-        return len(self._waiting)
-
     def enter(self, source: str) -> Stranger:
         """Register a new connection from `source`. At the limit, close another one."""
         if len(self._waiting) >= self._most:

@@ -45,7 +45,6 @@ from crdtcache.process.fork_hooks import rng
 from crdtcache.process.platforms import close_here
 from crdtcache.telemetry.condition_reports import Conditions
 from crdtcache.timeouts import TIMEOUTS
-from crdtcache.tuning import Tuning
 
 type OnLink = Callable[[Admitted, str | None], None]
 """Takes a link after its handshake, and the address that was called; None if the link was accepted."""
@@ -72,7 +71,6 @@ class Listener:
         lock: AbstractContextManager[object],
         clock: TimeSource,
         *,
-        tuning: Tuning,
         listen: str | None = "auto",
         peers: SeedSource,
         credentials: CredentialSource | None,
@@ -95,7 +93,7 @@ class Listener:
         self._parent = parent
         self._awaits_port = awaits_port
         self._foreign_until_s = -inf  # until this time of trio, the taken port counts as that of another service
-        self._tuning = tuning
+        self._tuning = replica.tuning
         self._given = str(parse(replica.profile.advertise, "advertise=")) if replica.profile.advertise else ""
         if self._given and parse(self._given, "advertise=").wildcard:
             raise ConfigError(f"advertise={replica.profile.advertise!r} is a place to listen, not one to call")

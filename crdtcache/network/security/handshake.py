@@ -26,7 +26,7 @@ import trio
 
 from crdtcache.core.wire.messages import Hello
 from crdtcache.network.framing import FrameTooLong, LinkLost
-from crdtcache.network.link import FrameStream
+from crdtcache.network.link import NETWORK_ERRORS, FrameStream
 from crdtcache.network.security import same_user
 from crdtcache.network.security.credentials import TAG_BYTES, Credentials
 from crdtcache.network.security.hello import (
@@ -51,7 +51,6 @@ from crdtcache.network.security.hello import (
 from crdtcache.network.security.tls import TlsStream
 
 _REFUSING_S, _REFUSING_READS = 1.0, 4  # how long, and for how many reads, a refusal waits for the other side to close
-_NETWORK = (OSError, trio.BrokenResourceError, trio.ClosedResourceError)
 
 
 async def shake_hands(
@@ -119,7 +118,7 @@ async def check_opening(stream: trio.abc.Stream, credentials: Credentials) -> Cr
     while len(opening) < OPENING_BYTES:
         try:
             data = await stream.receive_some(OPENING_BYTES - len(opening))
-        except _NETWORK:
+        except NETWORK_ERRORS:
             data = b""
         if not data:
             raise LinkLost("closed by the other side")
@@ -177,7 +176,7 @@ async def _refuse(stream: trio.abc.Stream, code: bytes, reason: str = "") -> NoR
     Closing at once could reset the connection before the other side has read the code.
     """
     last = b""
-    with trio.move_on_after(_REFUSING_S), suppress(*_NETWORK):
+    with trio.move_on_after(_REFUSING_S), suppress(*NETWORK_ERRORS):
         await stream.send_all(code)
         for _ in range(_REFUSING_READS):
             data = await stream.receive_some(HANDSHAKE_BYTES)
@@ -198,5 +197,5 @@ def _link_errors() -> Iterator[None]:
 async def _send(stream: trio.abc.Stream, data: bytes) -> None:
     try:
         await stream.send_all(data)
-    except _NETWORK as error:
+    except NETWORK_ERRORS as error:
         raise LinkLost(f"sending failed: {error}") from None

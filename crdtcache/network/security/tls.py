@@ -11,12 +11,10 @@ from contextlib import suppress
 import trio
 
 from crdtcache.network.framing import LinkLost
-from crdtcache.network.link import READ_BYTES, Layer, read_some
+from crdtcache.network.link import NETWORK_ERRORS, READ_BYTES, Layer, read_some
 from crdtcache.network.security.credentials import TlsContext
 from crdtcache.network.security.tls_codec import TlsCodec
 from crdtcache.process.fork_hooks import unforked
-
-_NETWORK = (OSError, trio.BrokenResourceError, trio.ClosedResourceError)
 
 
 class TlsStream(TlsCodec, Layer):
@@ -56,13 +54,13 @@ class TlsStream(TlsCodec, Layer):
         if data := self.unsent():
             try:
                 await self.stream.send_all(data)
-            except _NETWORK as error:
+            except NETWORK_ERRORS as error:
                 raise LinkLost(f"TLS: sending failed: {error}") from None
 
     async def _take(self) -> bytes | bytearray:
         try:
             data = await self.stream.receive_some(READ_BYTES)
-        except _NETWORK as error:
+        except NETWORK_ERRORS as error:
             raise LinkLost(f"TLS: reading failed: {error}") from None
         if not data:
             raise LinkLost("closed by the other side")

@@ -362,7 +362,7 @@ async def test_a_flood_of_idle_connections_is_bounded_and_members_still_get_in()
     async with running(first.driver):
         flood = [await raw(first.driver.address) for _ in range(500)]
         await trio.testing.wait_all_tasks_blocked(0.05)
-        assert len(first.driver._listener._admission.strangers) <= 128
+        assert len(first.driver._listener._admission.strangers._waiting) <= 128
         second = Party("b", peers=[first.driver.address])
         async with running(second.driver):
             await aeventually(lambda: first.links() == 1)
@@ -370,7 +370,7 @@ async def test_a_flood_of_idle_connections_is_bounded_and_members_still_get_in()
             await aeventually(lambda: second.get("x") == 1)
         for stream in flood:
             await stream.aclose()
-        await aeventually(lambda: not first.driver._listener._admission.strangers)
+        await aeventually(lambda: not first.driver._listener._admission.strangers._waiting)
 
 
 async def small_window(party):

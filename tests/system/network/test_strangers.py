@@ -147,7 +147,7 @@ async def test_the_greediest_address_makes_way_first_and_of_one_address_a_silent
     assert greedy[0].scope.cancel_called
     assert not greedy[1].scope.cancel_called
     assert not member.scope.cancel_called
-    assert len(strangers) == 128
+    assert len(strangers._waiting) == 128
 
 
 async def test_a_connection_whose_handshake_has_failed_makes_way_before_a_member_of_the_same_address():
