@@ -164,7 +164,7 @@ def test_of_invented_members_nothing_is_kept_beyond_the_bound_and_the_view_is_no
     def counted(members: object) -> None:
         nonlocal views
         views += 1
-        see(())
+        see({})
 
     world["a"]._components.forwarding._spread.see = counted  # type: ignore[method-assign, assignment]
     for start in range(0, 12_000, 100):
