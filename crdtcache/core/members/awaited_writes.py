@@ -25,7 +25,7 @@ class AwaitedWrites:
             for k in self._links.values()
         )
 
-    def has_all(self, reading: Reading, *, late: bool) -> bool:
+    def has_all(self, reading: Reading, late: bool) -> bool:
         """Whether all writes that the peers have reported are here, so that this replica may become ready.
 
         Large values from before this process started, and the writes of pruned origins, must have arrived too. `late`
