@@ -18,7 +18,7 @@ from crdtcache.storage.change_log.change_log_file import ChangeLogFile
 from crdtcache.testing import LocalCluster
 from crdtcache.timeouts import TIMEOUTS
 from tests.ports import free_port
-from tests.system.contrib.test_bridge import DJANGOS, sent
+from tests.system.contrib.test_bridge import DJANGOS, send_counts, sent
 from tests.waiting import eventually
 
 SESSIONS = {f"django.contrib.sessions.cache{number:032}": f"user {number}" for number in range(120)}
@@ -128,7 +128,7 @@ class Site:
         cache._both.old.set_many({**SESSIONS, "menu": "home"}, None)
         assert copy({"default": cache._both}) == 0
         cache.get_many(["menu"] * 100)
-        cache._both.evidence.send()
+        send_counts(cache._both)
 
     def sessions_on(self, node: Node) -> dict[str, str]:
         return {name: value for name in SESSIONS if (value := node.fetch(f"{self.prefix}:1:{name}", None))}
