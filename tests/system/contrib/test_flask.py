@@ -27,7 +27,14 @@ def test_an_evicted_value_is_fetched_for_flask():
 
 
 @pytest.mark.parametrize("key", ["price", ("price", 7)])
-@pytest.mark.parametrize("delete", [CrdtCache.delete, lambda cache, key: cache.delete_many("other", key)])
+@pytest.mark.parametrize(
+    "delete",
+    [
+        CrdtCache.delete,
+        lambda cache, key: cache.delete_many("other", key),
+        lambda cache, key: cache.delete_many("session:" + "a" * 43, key),
+    ],
+)
 def test_a_delete_ends_the_result_whose_run_has_set_the_key_after_a_miss(key, delete):
     prices = [1]
     with Node(listen=None, control=False) as node:
