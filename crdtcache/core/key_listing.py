@@ -8,9 +8,8 @@ from typing import Final
 from crdtcache.core.entry import Key
 from crdtcache.core.map.internal_keys import counter_of, text_of
 from crdtcache.core.replica import Replica
-from crdtcache.core.table.merkle_digest import GROUP_BITS
+from crdtcache.core.table.merkle_digest import GROUPS
 
-_GROUPS: Final = 1 << GROUP_BITS
 _EXAMINED: Final = 1_000  # the least number of keys that one `scan` examines before it returns with fewer than `count`
 _FEW: Final = 5_000  # up to this many values, scanning all is cheaper than an index, which each write must maintain
 
@@ -34,7 +33,7 @@ def scan(replica: Replica, cursor: int, count: int, prefix: str) -> tuple[int, l
     lwwmap, most = replica.map, _EXAMINED + 10 * count
     entries, registers = lwwmap.table.entries, lwwmap.counters.registers
     found: list[Key] = []
-    while cursor < _GROUPS and len(found) < count and most > 0:
+    while cursor < GROUPS and len(found) < count and most > 0:
         keys = lwwmap.table.digest.keys_of_group(cursor)
         for key in keys:
             counter = counter_of(key)
@@ -45,4 +44,4 @@ def scan(replica: Replica, cursor: int, count: int, prefix: str) -> tuple[int, l
                     found.append(listed)
         most -= len(keys)
         cursor += 1
-    return (cursor if cursor < _GROUPS else 0), found
+    return (cursor if cursor < GROUPS else 0), found

@@ -18,15 +18,15 @@ Decision: the caller speaks first. If the listener did, it would reveal its name
 
 import hmac
 import ssl
-from collections.abc import Callable, Collection, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Collection
+from contextlib import suppress
 from typing import NoReturn
 
 import trio
 
 from crdtcache.core.wire.messages import Hello
 from crdtcache.network.framing import FrameTooLong, LinkLost
-from crdtcache.network.link import NETWORK_ERRORS, FrameStream
+from crdtcache.network.link import NETWORK_ERRORS, FrameStream, as_link_lost
 from crdtcache.network.security import same_user
 from crdtcache.network.security.credentials import TAG_BYTES, Credentials
 from crdtcache.network.security.hello import (
@@ -50,6 +50,7 @@ from crdtcache.network.security.hello import (
 )
 from crdtcache.network.security.tls import TlsStream
 
+_ENDED = "the connection has ended"
 _REFUSING_S, _REFUSING_READS = 1.0, 4  # how long, and for how many reads, a refusal waits for the other side to close
 
 
@@ -74,8 +75,8 @@ async def shake_hands(
         return await (_call if caller else _answer)(stream, introduce, credentials)
     except FrameTooLong as error:
         if error.start in expected_refusals:
-            with suppress(LinkLost):
-                await _send(stream, SORRY)
+            with suppress(*NETWORK_ERRORS):
+                await stream.send_all(SORRY)
         explain(error, credentials)
     except ssl.SSLError as error:
         explain_tls(error)
@@ -85,10 +86,11 @@ async def _call(
     stream: trio.abc.Stream, introduce: Callable[[], Hello], credentials: Credentials
 ) -> tuple[FrameStream, Hello, Hello]:
     sock = getattr(stream, "socket", None)
-    with _link_errors():
+    with as_link_lost(_ENDED):
         opening = opening_of(credentials, sock)
     if credentials.client is None:
-        await _send(stream, opening)
+        with as_link_lost("sending failed"):
+            await stream.send_all(opening)
     else:
         stream = TlsStream(stream, credentials.client, server=False, session=credentials.session, opening=opening)
         await _encrypt(stream, credentials)
@@ -100,7 +102,7 @@ async def _call(
         if isinstance(stream, TlsStream) and stream.alert:  # in TLS 1.3 the caller hears only now if it was refused
             raise Refused(f"it does not accept this node's certificate: {stream.alert}", here=False) from None
         raise
-    with _link_errors():
+    with as_link_lost(_ENDED):
         check_listener(credentials, sock)
     code, reason = mismatch(hello, own)
     if reason:
@@ -134,7 +136,7 @@ async def check_opening(stream: trio.abc.Stream, credentials: Credentials) -> Cr
         )
     if credentials.server is None:
         sock = getattr(stream, "socket", None)
-        with _link_errors():
+        with as_link_lost(_ENDED):
             if same_user.is_of_family(sock, tag):
                 return credentials
             is_stranger = not credentials.admits_any_user and same_user.is_stranger(sock)
@@ -184,18 +186,3 @@ async def _refuse(stream: trio.abc.Stream, code: bytes, reason: str = "") -> NoR
                 break
             last = bytes(data)
     raise Refused(reason or REFUSALS[code], here=True, code=code, is_expected=last.endswith(SORRY))
-
-
-@contextmanager
-def _link_errors() -> Iterator[None]:
-    try:
-        yield
-    except OSError as error:
-        raise LinkLost(f"the connection has ended: {error}") from None
-
-
-async def _send(stream: trio.abc.Stream, data: bytes) -> None:
-    try:
-        await stream.send_all(data)
-    except NETWORK_ERRORS as error:
-        raise LinkLost(f"sending failed: {error}") from None

@@ -11,7 +11,7 @@ from contextlib import suppress
 import trio
 
 from crdtcache.network.framing import LinkLost
-from crdtcache.network.link import NETWORK_ERRORS, READ_BYTES, Layer, read_some
+from crdtcache.network.link import READ_BYTES, Layer, as_link_lost, read_some
 from crdtcache.network.security.credentials import TlsContext
 from crdtcache.network.security.tls_codec import TlsCodec
 from crdtcache.process.fork_hooks import unforked
@@ -52,16 +52,12 @@ class TlsStream(TlsCodec, Layer):
 
     async def _flush(self) -> None:
         if data := self.unsent():
-            try:
+            with as_link_lost("TLS: sending failed"):
                 await self.stream.send_all(data)
-            except NETWORK_ERRORS as error:
-                raise LinkLost(f"TLS: sending failed: {error}") from None
 
     async def _take(self) -> bytes | bytearray:
-        try:
+        with as_link_lost("TLS: reading failed"):
             data = await self.stream.receive_some(READ_BYTES)
-        except NETWORK_ERRORS as error:
-            raise LinkLost(f"TLS: reading failed: {error}") from None
         if not data:
             raise LinkLost("closed by the other side")
         return data
