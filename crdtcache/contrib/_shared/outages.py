@@ -15,6 +15,7 @@ from typing import Any, Final
 
 from crdtcache import ConfigError
 from crdtcache.cache.waiting_reads import WaitPolicy
+from crdtcache.config.argument_checks import flag
 from crdtcache.config.times_and_sizes import span_ms
 from crdtcache.timeouts import ADAPTER_VALUE_S, OUTAGE_S
 
@@ -42,9 +43,8 @@ def strictly(wait_policy: WaitPolicy, far_s: float = inf) -> WaitPolicy:
 
 def wait_policy_of(options: Mapping[str, Any], names: tuple[str, str] = OPTIONS) -> WaitPolicy:
     """The wait policy that the options of an adapter ask for. Raises `ConfigError`."""
-    timeout, raises = options.get(names[0], USUAL.outage_s), options.get(names[1], False)
-    if not isinstance(raises, bool):
-        raise ConfigError(f"{names[1]}={raises!r}: True or False")
+    timeout = options.get(names[0], USUAL.outage_s)
+    raises = flag(options.get(names[1], False), names[1])
     try:
         wait_policy = USUAL._replace(outage_s=span_ms(timeout, names[0]) / 1_000)
     except (TypeError, ValueError) as error:
