@@ -9,6 +9,5 @@ final_sessions   stores and ends sessions so that no save undoes a log-out
 session_lookups  tells what the `set` of a session means, by the lookup before it
 held_hits        counts the hits of rate limits with few writes
 request_writes   lets a request wait once, at its end, for all its writes
-shared_waits     lets the requests of one event loop share that wait
 probe_answer     the answer to a readiness probe, and the 503 of an outage
 """

@@ -1,8 +1,8 @@
 """The private parts of `contrib.sqlalchemy`.
 
-`watcher` sees the transactions of each session of the process. `requests` tells whether the caller serves a GET, and
-`attaching` adds cached rows to a session. Outside a GET, `rereading` replaces their values, except the collections that
-`filters` has marked. `read_only` and `changed_copies` refuse the change of a cached row.
+`watcher` sees the transactions of each session of the process. `attaching` adds cached rows to a session.
+Outside a GET, `rereading` replaces their values, except the collections that `filters` has marked.
+`read_only` and `changed_copies` refuse the change of a cached row.
 `reconnecting` lets a session go on after an outage. `tables` serves `invalidate_on_commit`.
 """
 
