@@ -40,11 +40,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
             )
     except Exception as error:
         library = error.__class__.__module__.partition(".")[0]
-        if not isinstance(error, CrdtCacheError | ImportError | OSError) and library not in (
-            "redis",
-            "valkey",
-            "flask",
-        ):
+        is_expected = isinstance(error, CrdtCacheError | ImportError | OSError)
+        if not is_expected and library not in ("redis", "valkey", "flask"):
             raise
         sys.stderr.write(f"{options.command} failed: {error}\n")
         return 1
@@ -200,7 +197,7 @@ def _to_redis(caches: Mapping[str, DualWriter], own: Mapping[str, OwnKeys], evic
     for title, both in caches.items():
         both.evidence.note_copy_back(reads[title])
     for title, both in caches.items():
-        missing = copying.evicted_again(both, names[title])
+        missing = copying.found_twice(partial(copying.missing_in_redis, both), names[title])
         sys.stdout.write(f"{title}: read back: {len(names[title]):,} checked, {len(missing):,} missing in Redis\n")
         full = f"{title}: Redis is full, and has evicted {len(missing):,} keys again"
         if sessions := sum(map(both.ours.is_session, missing)):

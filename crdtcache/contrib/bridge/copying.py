@@ -3,7 +3,7 @@
 import os
 import time
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from itertools import accumulate, batched, pairwise
 from typing import Final
@@ -221,11 +221,11 @@ def missing_in_redis(both: DualWriter, names: Sequence[str]) -> list[str]:
     return [name for name in _lacking(both, names) if both.ours.has(name) and both.ours.value(name) is not MISSING]
 
 
-def evicted_again(both: DualWriter, names: Sequence[str]) -> list[str]:
-    """As `missing_in_redis`, but without the keys that the site is deleting, which leave Redis first."""
-    missing = missing_in_redis(both, names)
-    time.sleep(TIMEOUTS.bridge_lag_s if missing else 0)
-    return missing_in_redis(both, missing)
+def found_twice(find: Callable[[list[str]], list[str]], names: list[str]) -> list[str]:
+    """Those of `names` that `find` gives again after a pause. The site may be changing keys, in Redis first."""
+    found = find(names)
+    time.sleep(TIMEOUTS.bridge_lag_s if found else 0)
+    return find(found)
 
 
 def uncertain_numbers(both: DualWriter, names: Sequence[str]) -> list[str]:
@@ -243,9 +243,7 @@ def uncertain_numbers(both: DualWriter, names: Sequence[str]) -> list[str]:
             if (number := both.redis.value(record)).__class__ is int and both.ours.value(name) != number
         ]
 
-    found = differing([name for name in names if both.redis.has_other_version(name)])
-    time.sleep(TIMEOUTS.bridge_lag_s if found else 0)  # the site may be writing these keys
-    return differing(found)
+    return found_twice(differing, [name for name in names if both.redis.has_other_version(name)])
 
 
 def _copy_back(both: DualWriter, names: Sequence[str], unexplained: list[str] | None) -> Counter[str]:

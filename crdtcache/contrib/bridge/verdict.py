@@ -1,6 +1,5 @@
 """Decides from the evidence of a bridge whether its site can begin to read crdtcache."""
 
-import time
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
@@ -9,7 +8,6 @@ from crdtcache.contrib.bridge import copying
 from crdtcache.contrib.bridge.both import DualWriter
 from crdtcache.contrib.bridge.evidence import COPIED, INCOMPLETE
 from crdtcache.process.fork_hooks import rng
-from crdtcache.timeouts import TIMEOUTS
 
 _SESSIONS: Final = "sessions"
 _SAMPLE_SIZE: Final = 1_000  # of each kind
@@ -39,9 +37,7 @@ def compare_sample(both: DualWriter, names: Iterable[str]) -> dict[str, Counter[
     for kind, sample in samples.items():
         counts[kind]["sampled"] = len(sample)
         counts[kind]["missing"] = sum(batch[copying.LOST] for batch in copying.read_back(both, sample))
-        suspects = differing(sample)
-        time.sleep(TIMEOUTS.bridge_lag_s if suspects else 0)  # the site may be writing these keys
-        counts[kind]["different"] = len(differing(suspects))
+        counts[kind]["different"] = len(copying.found_twice(differing, sample))
     return counts
 
 
