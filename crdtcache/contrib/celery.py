@@ -78,10 +78,8 @@ def use[N: Node[Any, Any]](node: N) -> N:
         works.set()
         try:
             node.start().wait_ready(READY_S)
-        except (
-            ConfigError,
-            JoinRefused,
-        ) as error:  # stop the worker; Celery would only log the error, and run tasks without peers
+        except (ConfigError, JoinRefused) as error:
+            # Stop the worker. Celery would only log the error, and run tasks without peers.
             raise SystemExit(f"crdtcache: {error}") from None
 
     def close(**_: object) -> None:

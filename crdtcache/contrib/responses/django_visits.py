@@ -235,7 +235,8 @@ class DjangoVisit(Visit):
             self.obstacle = "sets a cookie"
         elif unknown := vars(response).keys() - _OF_A_RESPONSE:
             self.obstacle = f"sets {min(unknown)} on its response; put the decorator that does so above cached_view"
-        return Page(response.status_code, _headers_of(response), body)
+        headers = [(name.lower(), value) for name, value in response.headers.items()]
+        return Page(response.status_code, headers, body)
 
     def result(self, page: Page | None) -> Any:
         """What the view returns for `page`. Without a page, that is its own result."""
@@ -264,7 +265,3 @@ def _is_unrendered(response: Any) -> bool:
 @functools.cache
 def _template_middleware(*paths: str) -> str:
     return next((path for path in paths if hasattr(import_string(path), "process_template_response")), "")
-
-
-def _headers_of(response: Any) -> Headers:
-    return [(name.lower(), value) for name, value in response.headers.items()]
