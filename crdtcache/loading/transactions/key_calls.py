@@ -15,7 +15,7 @@ delete locks and codes, and a session that only reads would stop caching for the
 
 from collections.abc import Callable, Hashable, Iterable
 from functools import partial
-from typing import Any, cast
+from typing import Any
 
 from crdtcache.cache import running
 from crdtcache.core.entry import (
@@ -123,7 +123,7 @@ class _KeyCalls:
 def _calls_in(transaction: Transaction, cache: LoaderApi) -> _KeyCalls:
     if cache not in transaction.key_calls:
         transaction.key_calls[cache] = _KeyCalls(cache)
-    calls = cast("_KeyCalls", transaction.key_calls[cache])
+    calls: _KeyCalls = transaction.key_calls[cache]
     if calls.clears:
         calls.forget_if_full(transaction, max(len(calls.clears), len(calls.written)))
     return calls
