@@ -10,6 +10,7 @@ or as used.
 
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
 from functools import partial
 from itertools import batched, compress, repeat
 from math import inf
@@ -113,29 +114,24 @@ class _Survey:
         self._seen = set()
 
 
+@dataclass(eq=False, repr=False)
 class Replay:
-    """Restores the replica of `node` from `database` and `values`.
+    """Restores the replica of `_node` from `_database` and `_values`.
 
-    `after_step` is called often, without the lock, and gets a few words on how far the load is. `read_rows` has the
+    `_after_step` is called often, without the lock, and gets a few words on how far the load is. `_read_rows` has the
     hashes of the rows that the replica has loaded before. They are skipped.
     """
 
-    def __init__(
-        self,
-        database: ChangeLogFile,
-        values: ValueLog,
-        node: NodeParts,
-        after_step: Callable[[str], object],
-        read_rows: frozenset[int] = frozenset(),
-    ) -> None:
-        #: The hashes of all rows of `database`, after `run`.
+    _database: ChangeLogFile
+    _values: ValueLog
+    _node: NodeParts
+    _after_step: Callable[[str], object]
+    _read_rows: frozenset[int] = frozenset()
+
+    def __post_init__(self) -> None:
+        #: The hashes of all rows of `_database`, after `run`.
         self.rows: set[int] = set()
-        self._read_rows = read_rows
-        self._database = database
-        self._values = values
-        self._reader = BulkReader(values, node.replica.profile.limits.value_bytes)
-        self._node = node
-        self._after_step = after_step
+        self._reader = BulkReader(self._values, self._node.replica.profile.limits.value_bytes)
         self._whole = True
         self._has_room = True  # for values from the value log
         self._clear_version = (0, 0)

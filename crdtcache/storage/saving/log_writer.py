@@ -6,6 +6,7 @@ delete it too. The values are synced before that transaction commits, so it name
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import dataclass
 from itertools import chain
 from typing import Final
 
@@ -39,28 +40,22 @@ _NEW_SHARE: Final = 7 / 8
 _PART: Final = 65_536  # the most unsaved changes in one dict; resizing one of a million would hold the lock for 100 ms
 
 
+@dataclass(eq=False, repr=False)
 class LogWriter:
-    """Saves the changes of `node`. After an exception, `database` must be rewritten.
+    """Saves the changes of `_node`. After an exception, `_database` must be rewritten.
 
-    `evicted` is where evicted values go. `progress` is called whenever the disk has answered.
+    `_evicted` is where evicted values go. `_progress` is called whenever the disk has answered.
     """
 
-    def __init__(
-        self,
-        database: ChangeLogFile,
-        keeper: ValueKeeper,
-        evicted: EvictedValues,
-        node: NodeParts,
-        commits: Commits,
-        progress: Callable[[], object],
-    ) -> None:
-        self._database = database
-        self._keeper = keeper
-        self._evicted = evicted
-        self._node = node
-        self._commits = commits
-        self._progress = progress
-        self._parts = keeper.unsaved
+    _database: ChangeLogFile
+    _keeper: ValueKeeper
+    _evicted: EvictedValues
+    _node: NodeParts
+    _commits: Commits
+    _progress: Callable[[], object]
+
+    def __post_init__(self) -> None:
+        self._parts = self._keeper.unsaved
         self._most_values = 0  # the peak number of live values, which bounds the changes in `_parts`
         self._compaction: Compaction | None = None
         self._keys = 0  # of the table, at the last checkpoint
@@ -71,7 +66,7 @@ class LogWriter:
         self._context = b""  # the same, encoded
         self._number = 0  # of the last checkpoint
         self._idle_at: int | None = None  # the count of all changes, if the last save had none to write
-        keeper.room.begin(database.size)  # a migration may fill the disk before the first save
+        self._keeper.room.begin(self._database.size)  # a migration may fill the disk before the first save
 
     @property
     def is_compacting(self) -> bool:
