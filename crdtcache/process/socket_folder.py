@@ -1,8 +1,9 @@
-"""The folder in which the nodes of one user and host have their Unix sockets.
+"""The folder in which the nodes of one user and host have their Unix sockets, also while its disk is full.
 
 It is apart from `network.control_socket`, because that needs trio, and a short command should not wait for its import.
 """
 
+import errno
 import os
 import secrets
 import socket
@@ -10,14 +11,19 @@ import stat
 import tempfile
 import time
 from contextlib import suppress
+from functools import cache
 from pathlib import Path
+from typing import Final
 
 from crdtcache.process.platforms import effective_user, unix_user
-from crdtcache.process.temporary_folder import temporary_folder
 from crdtcache.timeouts import TIMEOUTS
 
 _LONGEST = 103  # the longest portable path of a Unix socket, in bytes; Linux allows 107
 _HOST_SOCKET_BYTES = 29  # what the name of a `HostLock`'s socket adds to the path of the folder
+_VARIABLES: Final = ("TMPDIR", "TEMP", "TMP")
+_USUAL: Final = ("/tmp", "/var/tmp", "/usr/tmp", os.curdir)  # noqa: S108 - `check_own` guards the subfolder
+_IN_MEMORY: Final = "/dev/shm"  # noqa: S108
+_NO_ROOM: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 
 
 def directory(user: int | None = None) -> Path:
@@ -26,7 +32,55 @@ def directory(user: int | None = None) -> Path:
     Raises `Unsupported`, an OSError, on a system without Unix sockets.
     """
     own = f"crdtcache-{unix_user()}"
-    return temporary_folder(own) / (own if user is None else f"crdtcache-{user}")
+    return _temporary_folder(own) / (own if user is None else f"crdtcache-{user}")
+
+
+def _temporary_folder(subfolder: str) -> Path:
+    """The folder that `tempfile` chooses while disks have room, if `subfolder` can exist there. Raises OSError.
+
+    `tempfile.gettempdir` skips each folder in which it cannot write some bytes. Sockets and locks need none. So on a
+    full disk it would lead a new worker away from its replica, or find no folder at all.
+    """
+    try:
+        chosen = tempfile.gettempdir()
+    except FileNotFoundError:
+        if (found := _despite_full_disk(None, subfolder)) is None:
+            raise
+        return Path(found)
+    return Path(_despite_full_disk(chosen, subfolder) or chosen)
+
+
+@cache  # `tempfile` also stays with its choice when the disk has room again
+def _despite_full_disk(chosen: str | None, subfolder: str) -> str | None:
+    """The folder to use instead of `chosen`, if `tempfile` has skipped its first candidate for lack of room."""
+    candidates = _writable_candidates()
+    has_skipped = chosen is None or chosen in candidates[1:]
+    if not (candidates and has_skipped and _is_full(candidates[0])):
+        return None
+    for folder in (candidates[0], chosen or _IN_MEMORY):
+        with suppress(OSError):  # a new subfolder may need a block
+            Path(folder, subfolder).mkdir(mode=0o700, exist_ok=True)
+            return folder
+    return None
+
+
+def _writable_candidates() -> list[str]:
+    """The folders that `tempfile` tries, in its documented order."""
+    found: dict[str, None] = {}
+    for folder in (*map(os.environ.get, _VARIABLES), *_USUAL):
+        if folder and os.access(folder, os.W_OK | os.X_OK):
+            with suppress(FileNotFoundError):  # the working directory was removed
+                found[os.path.abspath(folder)] = None  # noqa: PTH100 - as `tempfile` spells it
+    return list(found)
+
+
+def _is_full(folder: str) -> bool:
+    try:
+        with tempfile.TemporaryFile(dir=folder, buffering=0) as file:
+            file.write(b"room")
+    except OSError as error:
+        return error.errno in _NO_ROOM
+    return False
 
 
 def own_directory() -> Path:
@@ -137,8 +191,6 @@ def is_stale(path: Path) -> bool:
         probe.setblocking(False)
         try:
             probe.connect(str(path))
-        except ConnectionRefusedError:
-            return True
-        except OSError:  # any other error, such as a full backlog, does not prove that the listener has gone
-            return False
+        except OSError as error:  # any other error, such as a full backlog, does not prove that the listener has gone
+            return isinstance(error, ConnectionRefusedError)
     return False
