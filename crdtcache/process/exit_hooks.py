@@ -49,8 +49,7 @@ _ends: Final[weakref.WeakSet[_LastExitHook]] = weakref.WeakSet()
 class _LastExitHook:
     """Runs the cleanup calls when it is freed, which happens after all functions of `atexit` have run."""
 
-    def __init__(self) -> None:
-        self._called = False
+    _called = False
 
     def __call__(self) -> None:
         self._called = True

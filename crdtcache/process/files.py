@@ -2,6 +2,7 @@
 
 import os
 import threading
+from contextlib import closing, suppress
 from pathlib import Path
 
 from crdtcache.process.platforms import POSIX, sync_file
@@ -78,10 +79,5 @@ class RandomAccessFile:
 def sync_folder(folder: Path) -> None:
     """Return when the names in `folder` would survive a power failure. Windows has no such call."""
     if POSIX:
-        descriptor = os.open(folder, os.O_RDONLY)
-        try:
-            os.fsync(descriptor)
-        except OSError:
-            pass  # some network file systems refuse it, which SQLite ignores too
-        finally:
-            os.close(descriptor)
+        with closing(RandomAccessFile(folder, os.O_RDONLY)) as file, suppress(OSError):
+            os.fsync(file.fileno())  # some network file systems refuse it, which SQLite ignores too

@@ -172,12 +172,9 @@ def _is_at(member: _Json, seed: Seed, seeds: Sequence[Seed]) -> bool:
     if host_of(member["address"]) not in hosts:
         return False
     # It has another port, as after a handover. That proves nothing if several seeds have this IP address.
-    return len(seeds) == 1 or not (is_localhost(member["address"]) or _share_a_host(seed, seeds))
-
-
-def _share_a_host(seed: Seed, seeds: Sequence[Seed]) -> bool:
-    hosts = set(map(host_of, seed["addresses"]))
-    return any(each is not seed and hosts.intersection(map(host_of, each["addresses"])) for each in seeds)
+    if is_localhost(member["address"]):
+        return len(seeds) == 1
+    return not any(each is not seed and hosts.intersection(map(host_of, each["addresses"])) for each in seeds)
 
 
 def _machine(member: _Json) -> tuple[str, str]:

@@ -9,11 +9,12 @@ import hashlib
 import os
 import shutil
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
 from crdtcache.errors import ConfigError
+from crdtcache.process.files import RandomAccessFile
 from crdtcache.process.platforms import POSIX, is_root
 from crdtcache.storage.backup.files import SCRATCH, BadCopy, last_saved
 from crdtcache.storage.backup.one_cluster import Copied, FolderUser, copy_cluster
@@ -146,10 +147,7 @@ def _filling(folder: Path, source: Path, owner: Owner | None, cure: str) -> Iter
 def _make_durable(path: Path, owner: Owner) -> None:
     """Write `path` through to the disk. Root gives it to `owner`, since the service must open it."""
     if POSIX or path.is_file():
-        file = os.open(path, os.O_RDONLY if POSIX else os.O_RDWR)
-        try:
+        with closing(RandomAccessFile(path, os.O_RDONLY if POSIX else os.O_RDWR)) as file:
             if is_root() and owner.user != 0:
-                os.fchown(file, *owner)
-            os.fsync(file)
-        finally:
-            os.close(file)
+                os.fchown(file.fileno(), *owner)
+            os.fsync(file.fileno())

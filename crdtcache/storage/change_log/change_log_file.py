@@ -80,7 +80,8 @@ class ChangeLogFile(SqliteFile):
             # Set before the first access, this lets SQLite use its write-ahead log without a shared-memory file.
             self._run("PRAGMA locking_mode = EXCLUSIVE")
             [[version]] = self._run("PRAGMA user_version")
-            _check(version)
+            if version not in (0, FORMAT):
+                raise Unreadable(f"it has format {version}, and this version of crdtcache reads format {FORMAT}")  # noqa: TRY301
             # These write nothing to an existing file, so it can still be opened and read on a full disk.
             for statement in _SETUP if writes else ():
                 self._run(statement)
@@ -214,11 +215,6 @@ class ChangeLogFile(SqliteFile):
         self.next_row = max(self.next_row, number + 1)
         self._sum = (self._sum + xxh3_64_intdigest(data, seed=number)) % (1 << 64)
         self._bytes += len(data) + _ROW_BYTES
-
-
-def _check(version: int) -> None:
-    if version not in (0, FORMAT):
-        raise Unreadable(f"it has format {version}, and this version of crdtcache reads format {FORMAT}")
 
 
 class _Columns:

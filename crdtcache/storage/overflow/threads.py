@@ -9,6 +9,7 @@ Decision: no replica is chosen to write a version, because that one may never ev
 exists, a few values at a time and in an order of its own. So two replicas rarely write the same one.
 """
 
+import contextlib
 import logging
 import threading
 from collections.abc import Callable, Iterator, Sequence
@@ -125,11 +126,8 @@ class OverflowStore(EvictedValues):
 
     def has_records(self, versions: Sequence[tuple[int, int]]) -> list[bool | None]:
         """Ask in the caller's thread whether the store has each of these values. None if its shard does not say."""
-        client = OverflowClient(self._url)
-        try:
+        with contextlib.closing(OverflowClient(self._url)) as client:
             return [None if ttl is None else ttl != ABSENT for ttl in client.ttls(map(self._records.name, versions))]
-        finally:
-            client.close()
 
     def _fails(self, error: Exception) -> None:
         why = without_password(f"{type(error).__name__}: {error}", self._url)[:200]

@@ -14,7 +14,7 @@ import tempfile
 import threading
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from itertools import batched
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -127,10 +127,8 @@ class SnapshotOrder:
     def end(self) -> None:
         """Close the snapshot unless it was taken, also if it is yet to come."""
         self.is_ended = True
-        try:
+        with suppress(NoSnapshot):
             self.take().close()
-        except NoSnapshot:
-            return
 
 
 class Snapshots:

@@ -10,6 +10,7 @@ or nil if the member lacks that value.
 
 from array import array
 from collections.abc import Callable, Generator, Iterator
+from contextlib import suppress
 from itertools import islice
 from typing import Final, NamedTuple
 
@@ -103,11 +104,9 @@ class DiskCopy:
                 yield False
                 continue
             was_served = False
-            try:
+            with suppress(_NotServed):  # the next member is asked for the rest
                 yield from self._copy_from(link)
                 was_served = True
-            except _NotServed:
-                pass  # the next member is asked for the rest
             with self._node.lock:
                 self._warm_up.end(link, was_served=was_served)
             self._node.changed()
