@@ -6,7 +6,8 @@ Decision: all pictures of a whole run have the same time axis and margins. So th
 from collections.abc import Iterable
 
 from crdtcache.testing.engine.timeline import SECOND
-from crdtcache.testing.pictures.svg import LEFT, RIGHT, WIDTH, Drawing
+from crdtcache.testing.pictures.svg import LEFT, RIGHT, WIDTH
+from sim.reports.drawing import Drawing
 
 
 class Axis:

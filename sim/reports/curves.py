@@ -10,7 +10,8 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from crdtcache.testing.pictures.chart import TOP
-from crdtcache.testing.pictures.svg import LEFT, RIGHT, WIDTH, Drawing
+from crdtcache.testing.pictures.svg import LEFT, RIGHT, WIDTH
+from sim.reports.drawing import Drawing
 
 __all__ = ["Curve", "amount", "curves"]
 

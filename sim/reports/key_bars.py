@@ -5,8 +5,9 @@ from itertools import groupby, pairwise
 from typing import NamedTuple
 
 from crdtcache.testing.pictures.chart import TOP, VALUE_COLOURS, width_of
-from crdtcache.testing.pictures.svg import LEFT, Drawing
+from crdtcache.testing.pictures.svg import LEFT
 from sim.reports.axis import Axis, heals, seconds, shade
+from sim.reports.drawing import Drawing
 
 _BAR_ROW = 34
 _FAULT_ROW = 22

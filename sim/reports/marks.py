@@ -4,10 +4,11 @@ from collections.abc import Iterable
 
 from crdtcache.testing.engine.timeline import MS
 from crdtcache.testing.pictures.chart import short
-from crdtcache.testing.pictures.svg import COLOURS, Drawing
+from crdtcache.testing.pictures.svg import COLOURS
 from sim.checks.oracle import Write
 from sim.engine.plan import Plan
 from sim.reports.axis import Axis, heals, seconds
+from sim.reports.drawing import Drawing
 from sim.reports.record import Recording
 
 __all__ = ["cuts_of", "in_region", "in_words", "mark", "named", "verticals"]

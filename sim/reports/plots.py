@@ -11,10 +11,11 @@ from itertools import groupby
 
 from crdtcache.testing.engine.timeline import MS
 from crdtcache.testing.pictures.chart import TOP, legend, short
-from crdtcache.testing.pictures.svg import COLOURS, LEFT, LEVELS, Drawing
+from crdtcache.testing.pictures.svg import COLOURS, LEFT, LEVELS
 from sim.engine.faults import SHAPES, longest_cut, sides
 from sim.engine.plan import Fault, Plan
 from sim.reports.axis import Axis, seconds, shade
+from sim.reports.drawing import Drawing
 from sim.reports.history import History
 from sim.reports.key_bars import NodeLane
 from sim.reports.key_bars import history as draw_history

@@ -10,10 +10,11 @@ from collections.abc import Mapping
 from html import escape
 
 from crdtcache.testing.engine.timeline import MS, SECOND
-from crdtcache.testing.pictures.svg import Drawing, style
+from crdtcache.testing.pictures.svg import style
 from sim.engine.faults import longest_cut
 from sim.engine.plan import Plan
 from sim.reports import plots
+from sim.reports.drawing import Drawing
 from sim.reports.record import Recording
 from sim.reports.why import why
 from sim.scenarios import SCENARIOS

@@ -5,8 +5,9 @@ from typing import NamedTuple
 
 from crdtcache.testing.engine.timeline import SECOND
 from crdtcache.testing.pictures.chart import TOP, legend
-from crdtcache.testing.pictures.svg import LEFT, Drawing
+from crdtcache.testing.pictures.svg import LEFT
 from sim.reports.axis import Axis
+from sim.reports.drawing import Drawing
 
 __all__ = ["Request", "Run", "draw", "running"]
 

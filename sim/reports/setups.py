@@ -3,7 +3,8 @@
 from itertools import combinations
 
 from crdtcache.testing.pictures.chart import legend
-from crdtcache.testing.pictures.svg import WIDTH, Drawing
+from crdtcache.testing.pictures.svg import WIDTH
+from sim.reports.drawing import Drawing
 
 __all__ = ["draw"]
 

@@ -27,10 +27,11 @@ from crdtcache.core.wire.messages import (
 )
 from crdtcache.testing.engine.timeline import MS, SECOND
 from crdtcache.testing.pictures.chart import TOP, legend, short
-from crdtcache.testing.pictures.svg import LEFT, Drawing
+from crdtcache.testing.pictures.svg import LEFT
 from sim.engine.faults import longest_cut, sides
 from sim.engine.plan import Plan
 from sim.reports.axis import Axis, seconds, shade
+from sim.reports.drawing import Drawing
 from sim.reports.marks import cuts_of, in_region, in_words, mark, verticals
 from sim.reports.record import Passage, Recording
 

@@ -6,13 +6,13 @@ from typing import NamedTuple
 
 from crdtcache.core.events import Change
 from crdtcache.testing.engine.timeline import MS, SECOND, Rank
-from crdtcache.testing.pictures.svg import Drawing
 from sim.checks.base import Check, Watched
 from sim.engine.adapter import SimNode
 from sim.engine.machines import Machine
 from sim.engine.plan import Fault, Op, Plan
 from sim.engine.world import PlannedWorld
 from sim.reports.curves import Curve, curves
+from sim.reports.drawing import Drawing
 
 __all__ = ["BadLink", "delays", "play", "relayed"]
 

@@ -14,10 +14,11 @@ from typing import NamedTuple
 from crdtcache.core.wire.frames import Limits, decode, encode
 from crdtcache.core.wire.messages import List, Message, Nodes, Offer
 from crdtcache.testing.pictures.chart import TOP
-from crdtcache.testing.pictures.svg import LEFT, RIGHT, WIDTH, Drawing
+from crdtcache.testing.pictures.svg import LEFT, RIGHT, WIDTH
 from crdtcache.tuning import LONGEST_KEY, Tuning
 from sim.engine.manual import World
 from sim.reports.curves import Curve, curves
+from sim.reports.drawing import Drawing
 
 __all__ = ["Replicas", "Search", "SearchStep", "costs", "path"]
 

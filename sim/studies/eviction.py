@@ -11,10 +11,10 @@ from itertools import accumulate
 from typing import NamedTuple
 
 from crdtcache.core.entry import GHOST, LIVE, STATE
-from crdtcache.testing.pictures.svg import Drawing
 from crdtcache.tuning import Tuning
 from sim.engine.manual import World
 from sim.reports.curves import Curve, curves
+from sim.reports.drawing import Drawing
 
 __all__ = ["Holdings", "Hits", "crowd", "draw", "hits"]
 

@@ -9,11 +9,12 @@ from crdtcache.core.entry import GHOST, LIVE, STATE
 from crdtcache.core.replica import Replica
 from crdtcache.testing.engine.timeline import MS
 from crdtcache.testing.pictures.chart import TOP, legend
-from crdtcache.testing.pictures.svg import LEFT, Drawing
+from crdtcache.testing.pictures.svg import LEFT
 from crdtcache.tuning import Tuning
 from sim.engine.manual import World
 from sim.reports.axis import Axis
 from sim.reports.curves import Curve, curves
+from sim.reports.drawing import Drawing
 
 __all__ = ["Moment", "draw_keys", "draw_memory", "fill"]
 

@@ -10,8 +10,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from crdtcache.testing.pictures.svg import Drawing
 from sim.reports.curves import Curve, curves
+from sim.reports.drawing import Drawing
 from sim.scenarios.making import WORLD_MS
 from sim.studies.traffic import measure
 

@@ -12,11 +12,11 @@ from typing import NamedTuple
 
 from crdtcache.core.entry import LIVE, STATE
 from crdtcache.testing.engine.timeline import MS, Rank
-from crdtcache.testing.pictures.svg import Drawing
 from sim.engine.machines import Machine
 from sim.engine.plan import Fault, Op, Plan
 from sim.engine.world import PlannedWorld
 from sim.reports.curves import Curve, curves
+from sim.reports.drawing import Drawing
 
 __all__ = ["Overload", "backlog", "play", "released", "staleness"]
 

@@ -9,8 +9,9 @@ from typing import NamedTuple
 from crdtcache.core.wire.messages import Delta
 from crdtcache.testing.engine.timeline import MS
 from crdtcache.testing.pictures.chart import TOP, legend
-from crdtcache.testing.pictures.svg import WIDTH, Drawing
+from crdtcache.testing.pictures.svg import WIDTH
 from sim.engine.plan import Plan
+from sim.reports.drawing import Drawing
 from sim.reports.record import Recording
 
 __all__ = ["Copy", "WriteSpread", "draw", "fastest", "race", "spread_of"]

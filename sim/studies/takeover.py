@@ -5,13 +5,14 @@ from typing import NamedTuple
 
 from crdtcache.testing.engine.timeline import MS, Rank
 from crdtcache.testing.pictures.chart import TOP, legend
-from crdtcache.testing.pictures.svg import LEFT, Drawing
+from crdtcache.testing.pictures.svg import LEFT
 from sim.checks.ending import NothingLost
 from sim.checks.followers import FOLLOWERS
 from sim.engine.machines import Machine
 from sim.engine.plan import Fault, Op, Plan
 from sim.engine.world import PlannedWorld
 from sim.reports.axis import Axis
+from sim.reports.drawing import Drawing
 
 __all__ = ["Takeover", "Trip", "draw", "play"]
 

@@ -18,7 +18,6 @@ from html import escape
 
 WIDTH, LEFT, RIGHT = 900, 96, 210
 """The width of every drawing in px, and the margins for labels. They are equal, so that all time axes are aligned."""
-
 COLOURS = 8
 """Classes c0..c7 (filled) and l0..l7 (lines), for nodes."""
 
@@ -78,7 +77,8 @@ def _looks(element: str, css: str) -> str:
     return "".join(f' {name}="{light.get(text[4:-1], text)}"' for name, text in looks.items())
 
 
-def _px(*numbers: float) -> list[str]:
+def px(*numbers: float) -> list[str]:
+    """Coordinates as SVG has them."""
     return [f"{number:.1f}".removesuffix(".0") for number in numbers]
 
 
@@ -94,36 +94,22 @@ class Drawing:
 
     def rect(self, x: float, y: float, width: float, height: float, css: str, tip: str = "") -> None:
         """A filled box."""
-        a, b, c, d = _px(x, y, max(width, 0.5), height)
+        a, b, c, d = px(x, y, max(width, 0.5), height)
         self._put("rect", f'x="{a}" y="{b}" width="{c}" height="{d}"', css, tip)
 
     def line(self, x: float, y: float, to_x: float, to_y: float, css: str, tip: str = "") -> None:
         """A straight line."""
-        a, b, c, d = _px(x, y, to_x, to_y)
+        a, b, c, d = px(x, y, to_x, to_y)
         self._put("path", f'd="M{a} {b}L{c} {d}"', css, tip)
-
-    def path(self, points: list[tuple[float, float]], css: str) -> None:
-        """A line through points."""
-        self._put("path", f'd="M{"L".join(" ".join(_px(x, y)) for x, y in points)}"', css)
-
-    def arc(self, x: float, y: float, to_x: float, height: float, css: str, tip: str = "") -> None:
-        """An arc over two points at the same height."""
-        a, b, c, d, e = _px(x, y, (x + to_x) / 2, y - 2 * height, to_x)
-        self._put("path", f'd="M{a} {b}Q{c} {d} {e} {b}"', css, tip)
 
     def dot(self, x: float, y: float, radius: float, css: str, tip: str = "") -> None:
         """A circle."""
-        a, b, c = _px(x, y, radius)
+        a, b, c = px(x, y, radius)
         self._put("circle", f'cx="{a}" cy="{b}" r="{c}"', css, tip)
-
-    def cross(self, x: float, y: float, radius: float, css: str, tip: str = "") -> None:
-        """An x."""
-        a, b, c, d = _px(x - radius, x + radius, y - radius, y + radius)
-        self._put("path", f'd="M{a} {c}L{b} {d}M{a} {d}L{b} {c}"', css, tip)
 
     def text(self, x: float, y: float, text: str, css: str = "") -> None:
         """A line of text that begins at `x`. With the class `end` it ends there, with `mid` it is centred."""
-        a, b = _px(x, y)
+        a, b = px(x, y)
         if text:
             self._parts.append(f'<text x="{a}" y="{b}" class="{css}"{_looks("text", css)}>{_xml(text)}</text>')
 
@@ -135,7 +121,7 @@ class Drawing:
         return f"Drawing({self.title!r})"
 
     def __str__(self) -> str:
-        height = _px(self.height)[0]
+        height = px(self.height)[0]
         return (
             f'<svg xmlns="http://www.w3.org/2000/svg" class="crdt" role="img" aria-label="{_xml(self.title)}" '
             f'viewBox="0 0 {WIDTH} {height}" width="100%" style="max-width:{WIDTH}px" '
