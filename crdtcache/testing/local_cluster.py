@@ -132,7 +132,7 @@ class LocalCluster(Sequence[Node[Any, Any]]):
                 self._nodes.append(node.start())
             self._meet()
         except BaseException:
-            self._close()
+            self.__exit__()
             raise
         return self
 
@@ -166,9 +166,6 @@ class LocalCluster(Sequence[Node[Any, Any]]):
         wait_until(lambda: all(peer.connected for node in self for peer in node.peers), _MEET_S / 4)
 
     def __exit__(self, *_: object) -> None:
-        self._close()
-
-    def _close(self) -> None:
         # Hide the last node's warning that its entries are lost, which is expected at the end of a test.
         def is_news(record: logging.LogRecord) -> bool:
             return not str(record.msg).startswith("closing as the last")

@@ -17,8 +17,6 @@ _pack = struct.Struct("<qqqq").pack
 class SeededNumbers:
     """The random numbers of one seed."""
 
-    __slots__ = ("_keyed",)
-
     def __init__(self, seed: int) -> None:
         self._keyed = blake2b(digest_size=8, key=seed.to_bytes(16, "little", signed=True))
 
