@@ -29,7 +29,7 @@ from crdtcache.demo.board import Board
 from crdtcache.demo.measurements import Downtime, Latencies
 from crdtcache.demo.processes import ChildGone, ChildProcess, Crew
 from crdtcache.demo.scenario import SHARES, Geography, step_timeout
-from crdtcache.demo.traffic import BACKLOG_S, LINK_BITS, MAXSIZE, PAGES, POOLS, SESSIONS, plan_writes
+from crdtcache.demo.traffic import BACKLOG_S, LINK_BITS, MAXSIZE, PAGES, SCRIPTED, SESSIONS, plan_writes
 from crdtcache.demo.verdict import Arrivals, Facts, Ledger, LedgerOp, stamp_ms
 from crdtcache.testing.proxy import Relay
 
@@ -96,7 +96,7 @@ class Conductor:
 
     async def _work(self, seconds: float) -> None:
         await self._all("work")
-        await self._perform(self._names, [("set", key) for key in POOLS.script], 0.8 * seconds)
+        await self._perform(self._names, [("set", key) for key in SCRIPTED], 0.8 * seconds)
 
     async def _cut(self, seconds: float) -> None:
         ledger = self.facts.ledger
@@ -108,7 +108,7 @@ class Conductor:
         near = [name for name in self._names if name not in self._far]
         async with trio.open_nursery() as nursery:
             for names in (self._far, near):
-                steps = plan_writes(POOLS, cut_off=names is self._far, rng=self._rng)
+                steps = plan_writes(cut_off=names is self._far, rng=self._rng)
                 nursery.start_soon(self._perform, names, steps, 0.8 * seconds)
             await trio.sleep(seconds)
         await self._all("report")

@@ -192,9 +192,8 @@ class Crew:
             await child.process.stdin.aclose()
         with trio.move_on_after(_GRACE):
             await child.process.wait()
-        if child.process.returncode is None:
-            child.process.kill()
-            await child.process.wait()
+        child.process.kill()  # which does nothing if it has exited
+        await child.process.wait()
 
     async def _listen(self, child: ChildProcess) -> None:
         """Forward the lines of `child` until it ends."""

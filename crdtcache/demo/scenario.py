@@ -85,10 +85,8 @@ class Geography:
         """How long the relay delays a byte from region `source` to region `target`, in ms."""
         if source == target:
             return 0.0
-        known = _ONE_WAY_MS.get((source, target))
-        if known is not None:
-            return known
-        return float(random.Random(f"{self.seed}/{source}/{target}").randrange(20, 111))
+        drawn = random.Random(f"{self.seed}/{source}/{target}").randrange(20, 111)
+        return _ONE_WAY_MS.get((source, target), float(drawn))
 
     @property
     def cut_region(self) -> str:

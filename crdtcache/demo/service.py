@@ -21,7 +21,7 @@ import trio
 
 from crdtcache import Node
 from crdtcache.demo.processes import commands, run_child, say
-from crdtcache.demo.traffic import MAX_BYTES, MAXSIZE, OVERLOAD, PAGE, POOLS, Crawl, Overload, Zipf
+from crdtcache.demo.traffic import MAX_BYTES, MAXSIZE, OVERLOAD, PAGE, STEADY, Crawl, Overload, Zipf
 from crdtcache.demo.verdict import PROBE, Witness, honours
 from crdtcache.demo.workload import analyse, standard_modules
 
@@ -92,7 +92,7 @@ class _ServiceProcess:
             self.counts["saved_us"] += max(0, result["took_us"] - (time.perf_counter_ns() - began) // 1000)
 
     async def _review(self) -> None:
-        key = self._rng.choice(POOLS.steady)
+        key = self._rng.choice(STEADY)
         self._write("delete" if self._rng.random() < 0.15 else "set", key)
 
     async def _probe(self) -> None:

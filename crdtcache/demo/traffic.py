@@ -9,7 +9,7 @@ import os
 import random
 import time
 from itertools import accumulate
-from typing import Any, NamedTuple, cast
+from typing import Any, cast
 
 import trio
 
@@ -48,40 +48,30 @@ class Zipf:
         return rng.choices(self.ranked, cum_weights=self._edges)[0]
 
 
-class Pools(NamedTuple):
-    """The keys of the demo's "reviews" of modules, grouped by what is done to them while a region is cut off."""
-
-    steady: list[str]  # written and deleted by all services at any time
-    both: list[str]  # written on both sides: each is a conflict
-    near: list[str]  # only deleted, in the region that is cut off
-    far: list[str]  # only deleted, on the other side
-    fought: list[str]  # deleted on one side, written on the other: the later operation wins
-
-    @property
-    def script(self) -> list[str]:
-        """The keys that only the script changes; all of them are written before the cut."""
-        return [*self.both, *self.near, *self.far, *self.fought]
-
-
 def _reviews(pool: str, count: int) -> list[str]:
     return [f"review:{pool}:{number}" for number in range(count)]
 
 
-POOLS = Pools(
-    _reviews("steady", 48), _reviews("both", 24), _reviews("near", 12), _reviews("far", 12), _reviews("fought", 12)
-)
+# The keys of the "reviews" of modules, grouped by what is done to them while a region is cut off.
+STEADY = _reviews("steady", 48)  # written and deleted by all services at any time
+BOTH = _reviews("both", 24)  # written on both sides: each is a conflict
+NEAR = _reviews("near", 12)  # only deleted, in the region that is cut off
+FAR = _reviews("far", 12)  # only deleted, on the other side
+FOUGHT = _reviews("fought", 12)  # deleted on one side, written on the other: the later operation wins
+SCRIPTED = [*BOTH, *NEAR, *FAR, *FOUGHT]
+"""The keys that only the script changes; all of them are written before the cut."""
 
 
-def plan_writes(pools: Pools, *, cut_off: bool, rng: random.Random) -> list[tuple[str, str]]:
+def plan_writes(*, cut_off: bool, rng: random.Random) -> list[tuple[str, str]]:
     """The operations of one side during the cut, in random order: ("set" | "delete", key).
 
-    `cut_off` is True for the region that is cut off. Each side deletes one half of the keys in `fought` and writes the
+    `cut_off` is True for the region that is cut off. Each side deletes one half of the keys in `FOUGHT` and writes the
     other half, so each of these keys has a delete on one side and a write on the other.
     """
-    half = len(pools.fought) // 2
-    mine, theirs = (pools.fought[:half], pools.fought[half:]) if cut_off else (pools.fought[half:], pools.fought[:half])
-    steps = [("set", key) for key in (*pools.both, *theirs)]
-    steps += [("delete", key) for key in (*(pools.near if cut_off else pools.far), *mine)]
+    half = len(FOUGHT) // 2
+    mine, theirs = (FOUGHT[:half], FOUGHT[half:]) if cut_off else (FOUGHT[half:], FOUGHT[:half])
+    steps = [("set", key) for key in (*BOTH, *theirs)]
+    steps += [("delete", key) for key in (*(NEAR if cut_off else FAR), *mine)]
     rng.shuffle(steps)
     return steps
 

@@ -127,9 +127,7 @@ def _parse(row: Sequence[object]) -> tuple[str, LedgerOp]:
 
 
 def _raise(ops: dict[str, LedgerOp], key: str, op: LedgerOp) -> None:
-    known = ops.get(key)
-    if known is None or op > known:
-        ops[key] = op
+    ops[key] = max(op, ops.get(key, op))
 
 
 class Witness:

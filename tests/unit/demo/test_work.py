@@ -6,7 +6,7 @@ from collections import Counter
 import pytest
 
 from crdtcache.demo.scenario import SHARES, Geography
-from crdtcache.demo.traffic import POOLS, Zipf, plan_writes
+from crdtcache.demo.traffic import BOTH, FAR, FOUGHT, NEAR, Zipf, plan_writes
 from crdtcache.demo.workload import analyse, standard_modules
 from crdtcache.errors import ConfigError
 
@@ -43,16 +43,15 @@ def test_zipf_draws_the_first_ranks_most_and_ranks_alike_everywhere():
 
 
 def test_the_two_sides_of_the_cut_write_the_same_keys_and_delete_different_ones():
-    pools = POOLS
-    near, far = (plan_writes(pools, cut_off=side, rng=random.Random(1)) for side in (True, False))
+    near, far = (plan_writes(cut_off=side, rng=random.Random(1)) for side in (True, False))
     written = [{key for what, key in steps if what == "set"} for steps in (near, far)]
     deleted = [{key for what, key in steps if what == "delete"} for steps in (near, far)]
-    assert set(pools.both) <= written[0] & written[1]
-    assert set(pools.near) <= deleted[0]
-    assert not set(pools.near) & (written[0] | written[1] | deleted[1])
-    assert set(pools.far) <= deleted[1]
-    assert not set(pools.far) & (written[0] | written[1] | deleted[0])
-    assert (deleted[0] & written[1]) | (deleted[1] & written[0]) == set(pools.fought)
+    assert set(BOTH) <= written[0] & written[1]
+    assert set(NEAR) <= deleted[0]
+    assert not set(NEAR) & (written[0] | written[1] | deleted[1])
+    assert set(FAR) <= deleted[1]
+    assert not set(FAR) & (written[0] | written[1] | deleted[0])
+    assert (deleted[0] & written[1]) | (deleted[1] & written[0]) == set(FOUGHT)
     assert deleted[0] & written[1]
     assert deleted[1] & written[0]
 
