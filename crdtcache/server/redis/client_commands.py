@@ -184,12 +184,10 @@ def client_reply(client: Client, args: list[bytes]) -> bytes:
     return b"" if client.mute else OK
 
 
+@command("client|no-touch", 3, since="7.2.0")
+@command("client|no-evict", 3, since="7.0.0")
 def _switch(_client: Client, args: list[bytes]) -> bytes:
     """Accepts ON and OFF without an effect."""
     if args[2].lower() not in (b"on", b"off"):
         raise CommandError(SYNTAX)
     return OK
-
-
-command("client|no-evict", 3, since="7.0.0")(_switch)
-command("client|no-touch", 3, since="7.2.0")(_switch)

@@ -36,13 +36,11 @@ _STEP: Final = 100  # keys that FLUSHDB deletes in one turn of the lock, which t
 _TWO_KEYS = (1, 2, 1)
 
 
+@command("unlink", -2, "write fast", ALL_KEYS, since="4.0.0")
 @command("del", -2, "write", ALL_KEYS)
 def delete(client: Client, args: list[bytes]) -> bytes:
     """Deletes keys on every node, and returns how many were here."""
     return number(sum([client.keyspace.delete(name) for name in args[1:]]))
-
-
-command("unlink", -2, "write fast", ALL_KEYS, since="4.0.0")(delete)
 
 
 @command("exists", -2, "readonly fast", ALL_KEYS)

@@ -6,7 +6,6 @@ other nodes get their writes, never the script.
 
 import hashlib
 import re
-from collections.abc import Callable
 from functools import partial
 from typing import Final
 
@@ -21,29 +20,26 @@ _OTHERS: Final = ("echo", "info", "ping", "select", "time")  # the commands outs
 _SHEBANG: Final = re.compile(rb"#!lua(?: +flags=([a-z,-]*))? *\r?(?=\n)")
 
 
-def _evaluate(*, by_digest: bool, read_only: bool) -> Callable[[Client, list[bytes]], bytes]:
-    def run(client: Client, args: list[bytes]) -> bytes:
-        """Runs a Lua script, atomically on this node."""
-        count = integer(args[2])
-        if count > len(args) - 3:
-            raise CommandError("ERR Number of keys can't be greater than number of args")
-        if count < 0:
-            raise CommandError("ERR Number of keys can't be negative")
-        digest = args[1].lower() if by_digest else _digest(args[1])
-        source = client.server.scripts.get(digest) if by_digest else args[1]
-        if source is None:
-            raise CommandError("NOSCRIPT No matching script. Please use EVAL.")
-        if client.waits_for_lua(args):
-            return b""
-        return _run(client, source, digest, [args[3 : 3 + count], args[3 + count :]], read_only=read_only)
-
-    return run
-
-
-command("eval", -3, "lua movablekeys", since="2.6.0")(_evaluate(by_digest=False, read_only=False))
-command("evalsha", -3, "lua movablekeys", since="2.6.0")(_evaluate(by_digest=True, read_only=False))
-command("eval_ro", -3, "readonly lua movablekeys", since="7.0.0")(_evaluate(by_digest=False, read_only=True))
-command("evalsha_ro", -3, "readonly lua movablekeys", since="7.0.0")(_evaluate(by_digest=True, read_only=True))
+@command("evalsha_ro", -3, "readonly lua movablekeys", since="7.0.0")
+@command("eval_ro", -3, "readonly lua movablekeys", since="7.0.0")
+@command("evalsha", -3, "lua movablekeys", since="2.6.0")
+@command("eval", -3, "lua movablekeys", since="2.6.0")
+def evaluate(client: Client, args: list[bytes]) -> bytes:
+    """Runs a Lua script, atomically on this node."""
+    name = args[0].lower()
+    by_digest = name.startswith(b"evalsha")
+    count = integer(args[2])
+    if count > len(args) - 3:
+        raise CommandError("ERR Number of keys can't be greater than number of args")
+    if count < 0:
+        raise CommandError("ERR Number of keys can't be negative")
+    digest = args[1].lower() if by_digest else _digest(args[1])
+    source = client.server.scripts.get(digest) if by_digest else args[1]
+    if source is None:
+        raise CommandError("NOSCRIPT No matching script. Please use EVAL.")
+    if client.waits_for_lua(args):
+        return b""
+    return _run(client, source, digest, [args[3 : 3 + count], args[3 + count :]], read_only=name.endswith(b"_ro"))
 
 
 def _digest(source: bytes) -> bytes:

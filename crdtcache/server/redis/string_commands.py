@@ -305,6 +305,7 @@ def _changed(client: Client, name: bytes, value: bytes) -> bytes:
     return number(len(value))
 
 
+@command("substr", 4, "readonly", ONE_KEY)
 @command("getrange", 4, "readonly", ONE_KEY, since="2.4.0")
 def getrange(client: Client, args: list[bytes]) -> bytes:
     """Returns a part of a value. Negative positions count from the end."""
@@ -314,9 +315,6 @@ def getrange(client: Client, args: list[bytes]) -> bytes:
         return bulk(b"")
     start, end = (max(0, place + len(value) if place < 0 else place) for place in (start, end))
     return bulk(value[start : end + 1])
-
-
-command("substr", 4, "readonly", ONE_KEY)(getrange)
 
 
 # ---- numbers --------------------------------------------------------------------------------------------------------

@@ -131,6 +131,8 @@ def client_trackinginfo(client: Client, _args: list[bytes]) -> bytes:
 # ---- subscriptions to keyspace events -------------------------------------------------------------------------------
 
 
+@command("psubscribe", -2, "no_multi", since="2.0.0")
+@command("subscribe", -2, "no_multi", since="2.0.0")
 def _subscribe(client: Client, args: list[bytes]) -> bytes:
     """Tells this client of changes: `__keyspace@0__:KEY` or `__keyevent@0__:set`."""
     kind = args[0].lower()
@@ -147,6 +149,8 @@ def _subscribe(client: Client, args: list[bytes]) -> bytes:
     return b"".join(replies)
 
 
+@command("punsubscribe", -1, "no_multi", since="2.0.0")
+@command("unsubscribe", -1, "no_multi", since="2.0.0")
 def _unsubscribe(client: Client, args: list[bytes]) -> bytes:
     """Ends some subscriptions, or all."""
     kind = args[0].lower()
@@ -164,9 +168,3 @@ def _unsubscribe(client: Client, args: list[bytes]) -> bytes:
 
 def _count(client: Client, kind: bytes, name: bytes) -> bytes:
     return push(client.version, [bulk(kind), name, number(len(client.channels) + len(client.patterns))])
-
-
-command("subscribe", -2, "no_multi", since="2.0.0")(_subscribe)
-command("psubscribe", -2, "no_multi", since="2.0.0")(_subscribe)
-command("unsubscribe", -1, "no_multi", since="2.0.0")(_unsubscribe)
-command("punsubscribe", -1, "no_multi", since="2.0.0")(_unsubscribe)
