@@ -54,16 +54,10 @@ def similar_line(name: str, keys: list[Any], *, django: bool) -> str:
     return f"did you mean {shown}? {name!r} does not cover {'it' if len(keys) == 1 else 'them'}.{why}"
 
 
-def group_line(name: str, size: int) -> str:
-    """The line that names a group of keys which `clear` has left, and the command that deletes it."""
-    command = f"crdtcache clear --group {shlex.quote(name)}"
-    return f"still stored: {count(size, 'key')} of the group {name!r}, which `{command}` deletes"
-
-
-def beginning_line(text: str, size: int) -> str:
-    """As `group_line`, for the keys that begin with `text`."""
-    command = f"crdtcache clear --starts-with {shlex.quote(text)}"
-    return f"still stored: {count(size, 'key')} beginning with {text!r}, which `{command}` deletes"
+def left_line(size: int, which: str, option: str, name: str) -> str:
+    """The line about keys that `clear` has left, and its `option` that deletes them. `which` stands before `name`."""
+    command = f"crdtcache clear {option} {shlex.quote(name)}"
+    return f"still stored: {count(size, 'key')} {which} {name!r}, which `{command}` deletes"
 
 
 def node_line(node: dict[str, Any]) -> str:

@@ -223,15 +223,10 @@ _INDEXES: Final = [
 ]
 
 
-def _is_array(kind: type) -> bool:
-    """Whether `kind` is one of pandas' own extension arrays, as `unique()` and `values` return them."""
+def _extends(base: str, kind: type) -> bool:
+    """Whether `kind` is one of pandas' own extension arrays or dtypes, as `unique()` and `values` return them."""
     is_own = kind.__module__.partition(".")[0] == "pandas"
-    return is_own and issubclass(kind, loaded("pandas").api.extensions.ExtensionArray)
-
-
-def _is_dtype(kind: type) -> bool:
-    is_own = kind.__module__.partition(".")[0] == "pandas"
-    return is_own and issubclass(kind, loaded("pandas").api.extensions.ExtensionDtype)
+    return is_own and issubclass(kind, getattr(loaded("pandas").api.extensions, base))
 
 
 def _write_dtype(dtype: Any) -> object:
@@ -259,11 +254,11 @@ ENCODINGS: Final = {
     ),
     "pandas.Index": Encoding(exactly("pandas", *_INDEXES), _write_index, _read_index),
     "pandas.array": Encoding(
-        _is_array,
+        lambda kind: _extends("ExtensionArray", kind),
         lambda values: _write_columns([_series(values)]),
         lambda written: _series(_read_columns(written)[0]).array,
     ),
-    "pandas.dtype": Encoding(_is_dtype, _write_dtype, _read_dtype),
+    "pandas.dtype": Encoding(lambda kind: _extends("ExtensionDtype", kind), _write_dtype, _read_dtype),
     "pandas.Timestamp": Encoding(exactly("pandas", "Timestamp"), _write_timestamp, _read_timestamp),
     "pandas.Timedelta": Encoding(
         exactly("pandas", "Timedelta"),
