@@ -65,24 +65,12 @@ class LogWriter:
         self._accounted = Accounted(0, (0, 0), 0, [], [])  # of the last checkpoint
         self._context = b""  # the same, encoded
         self._number = 0  # of the last checkpoint
-        self._idle_at: int | None = None  # the count of all changes, if the last save had none to write
         self._keeper.room.begin(self._database.size)  # a migration may fill the disk before the first save
 
     @property
     def is_compacting(self) -> bool:
         """Whether a compaction is under way or due, so that the next save should follow at once."""
         return self._compaction is not None or self._is_compaction_due()
-
-    def skip_save(self) -> bool:
-        """If neither the last save nor the next has anything to write, count that as done. False otherwise."""
-        with self._node.lock:
-            if self._idle_at != self._node.replica.report.journal.replaced or self.is_compacting:
-                return False
-            if self._node.replica.persistence.unsaved(self._accounted.clear_version):
-                return False
-            self._number = self._commits.take()
-        self._commits.save(self._number)  # a successor awaits a silent member until a save follows its last frame
-        return True
 
     def save_point(self) -> SavePoint:
         """How far the saves have got."""
@@ -135,7 +123,6 @@ class LogWriter:
         with self._node.lock:
             is_due = self._parts or self._node.replica.persistence.unsaved(self._accounted.clear_version)
             self._number = self._commits.take()
-            self._idle_at = None if is_due else self._node.replica.report.journal.replaced
         if is_due:
             self._has_changed = True
             self._commit(self._checkpoint({}))

@@ -75,8 +75,6 @@ class ValueKeeper:
         self._node = node
         self._retry_s = 0.0
         self._sweep_s = 0.0
-        #: Whether `tidy` has outdated values left to erase.
-        self.is_erasing = False
         self.values = values
         self.takes_values = disk_values.keeps_evicted
         self.room = DiskRoom(disk_values.folder)
@@ -160,7 +158,7 @@ class ValueKeeper:
             self._disk_values.remove_old()
         if time.monotonic() >= self._sweep_s:
             self._sweep_s = time.monotonic() + TIMEOUTS.log_save_s / 2
-            self.is_erasing = self._repeat(self.cleaner.sweep_step, _SWEEP_STEPS)
+            self._repeat(self.cleaner.sweep_step, _SWEEP_STEPS)
         return self.free(1 + int(_STEPS_PER_PAGE * self.values.written_pages)) or self._has_migrated()
 
     def free(self, steps: int = 1) -> bool:
