@@ -10,6 +10,7 @@ import trio
 
 from crdtcache.config.addresses import parse
 from crdtcache.network.connecting import tcp_sockets
+from tests.transports import TRANSPORT
 
 __all__ = ["Network"]
 
@@ -26,7 +27,7 @@ class Network:
 
     def enter(self, host: str = "") -> None:
         """Put the calling task on `host`. The nodes that it starts from now on use this network."""
-        tcp_sockets.REPLACEMENT.set(_Host(self, host))
+        TRANSPORT.set(_Host(self, host))
 
     def reset_cut_connections(self) -> None:
         """Break the connections of the pairs in `cuts`. Bytes in flight are lost."""
@@ -38,7 +39,7 @@ class Network:
 
 
 class _Host:
-    """The `Transport` of one host."""
+    """The transport of one host."""
 
     def __init__(self, network: Network, name: str) -> None:
         self._network, self._name = network, name

@@ -8,7 +8,6 @@ from typing import Any
 import trio
 
 from crdtcache.core.replica import Replica
-from crdtcache.network.connecting import tcp_sockets
 from crdtcache.network.control_client import nodes
 from crdtcache.process.socket_folder import other_users
 from crdtcache.telemetry.condition_reports import Conditions
@@ -16,10 +15,9 @@ from crdtcache.telemetry.condition_reports import Conditions
 
 async def _replicas(cluster: str | None) -> list[dict[str, Any]]:
     """The replicas that have a control socket here. There are none if the folder is unusable, or no thread starts."""
-    if tcp_sockets.REPLACEMENT.get() is None:  # no other process can dial a test's transport in memory
-        with suppress(OSError, ValueError, RuntimeError):
-            found = await trio.to_thread.run_sync(nodes, cluster, abandon_on_cancel=True)
-            return [node for _, node in found if not node.get("follows")]
+    with suppress(OSError, ValueError, RuntimeError):
+        found = await trio.to_thread.run_sync(nodes, cluster, abandon_on_cancel=True)
+        return [node for _, node in found if not node.get("follows")]
     return []
 
 

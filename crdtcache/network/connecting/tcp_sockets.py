@@ -6,9 +6,8 @@ import ipaddress
 import logging
 import socket
 from collections.abc import Sequence
-from contextvars import ContextVar
 from enum import StrEnum
-from typing import NamedTuple, Protocol
+from typing import NamedTuple
 
 import trio
 
@@ -37,8 +36,6 @@ class DialFailure(StrEnum):
 
 async def call(address: str, timeout_s: float, limiter: trio.CapacityLimiter) -> trio.abc.Stream | str:
     """A connection to `address`, or the reason why there is none. Raises no error of the network or of `address`."""
-    if (replacement := REPLACEMENT.get()) is not None:
-        return await replacement.call(address, timeout_s, limiter)
     with trio.move_on_after(timeout_s):
         try:
             to = parse(address, "address")
@@ -95,7 +92,7 @@ class Listening(NamedTuple):
 
 def is_own_host(address: Address) -> bool:
     """Whether `address` has an IP of this machine other than loopback. The system's routes tell; nothing is sent."""
-    if address.ip is None or address.loopback or REPLACEMENT.get() is not None:
+    if address.ip is None or address.loopback:
         return False
     family = socket.AF_INET6 if address.ip.version == 6 else socket.AF_INET
     try:
@@ -132,20 +129,6 @@ class PortTaken(ConfigError):
         self.address = address
 
 
-class Transport(Protocol):
-    """A replacement for this module's `bind` and `call` that needs no sockets."""
-
-    async def bind(self, listen: str, *, local: bool, exposed: str, share: bool = False) -> Listening:
-        """Listen as `listen` says. If the port is taken, use another one if `share` allows it. Raises `ConfigError`."""
-
-    async def call(self, address: str, timeout_s: float, limiter: trio.CapacityLimiter) -> trio.abc.Stream | str:
-        """A connection to `address`, or the reason why there is none."""
-
-
-REPLACEMENT: ContextVar[Transport | None] = ContextVar("transport", default=None)
-"""The transport of the nodes that a task starts, in place of sockets. The tests set it."""
-
-
 async def bind(listen: str, *, local: bool, exposed: str, share: bool = False) -> Listening:
     """Open the sockets that `listen` asks for. "auto" stays on loopback if `local`.
 
@@ -156,8 +139,6 @@ async def bind(listen: str, *, local: bool, exposed: str, share: bool = False) -
     non-empty `exposed` is the reason why other machines must not reach this node, such as a missing secret. Any address
     but loopback is then a `ConfigError` too.
     """
-    if (replacement := REPLACEMENT.get()) is not None:
-        return await replacement.bind(listen, local=local, exposed=exposed, share=share)
     what = f"listen={listen!r}"
     if listen == "auto":
         hosts = ["127.0.0.1", "::1"] if local else [ANY]

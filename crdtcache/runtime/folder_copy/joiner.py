@@ -47,13 +47,10 @@ class _CalledSeed(NamedTuple):
 
 
 def may_copy(settings: Settings) -> bool:
-    """Whether a node with these settings looks for a copy.
-
-    A function in `peers=` may need the workers of the node. A test's transport in memory belongs to one run of trio.
-    """
+    """Whether a node with these settings looks for a copy. A function in `peers=` may need the node's workers."""
     has_value_log = settings.max_disk_bytes > 0 and settings.overflow is None
     has_seeds = bool(settings.peers) and not callable(settings.peers)
-    return has_value_log and has_seeds and tcp_sockets.REPLACEMENT.get() is None
+    return has_value_log and has_seeds
 
 
 @dataclass(eq=False, repr=False)

@@ -17,6 +17,7 @@ from crdtcache.tuning import Tuning
 from sim.checks.structure import check_replica
 from tests.memory_network import Network
 from tests.system.network.support import QUICK, Party, drained, node_of, raw, running
+from tests.transports import TRANSPORT
 from tests.waiting import aeventually
 
 OPENING = b"crdtcachen" + bytes(16)
@@ -29,7 +30,7 @@ def in_memory(autojump_clock):
     """A network in memory. Pytest-trio runs a test on the clock that is among its arguments."""
     Network().enter()
     yield autojump_clock
-    tcp_sockets.REPLACEMENT.set(None)
+    TRANSPORT.set(None)
 
 
 async def serve(nursery, handler):
