@@ -15,6 +15,7 @@ full, and a request's write would wait behind them in the sockets.
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from dataclasses import dataclass
 from math import inf
 from typing import Final, NamedTuple
 
@@ -53,6 +54,7 @@ def _cost_of(pairs: list[tuple[Key, Value]]) -> int:
     return len(pairs) * WRITE_COST + weights([value for _, value in pairs])
 
 
+@dataclass(eq=False, repr=False)
 class WriteWindow:
     """Counts the writes of one node, and makes their callers wait while too many are on their way.
 
@@ -62,19 +64,14 @@ class WriteWindow:
     There is no lock, which a fork or a signal handler could find taken. A race costs at most one more marker.
     """
 
-    def __init__(
-        self,
-        waiters: Waiters,
-        cluster: Callable[[], ClusterView | None],
-        can_wait: Callable[[], bool],
-        backlog_bytes: Callable[[], int],
-    ) -> None:
+    _waiters: Waiters
+    _cluster: Callable[[], ClusterView | None]
+    _can_wait: Callable[[], bool]
+    _backlog_bytes: Callable[[], int]
+
+    def __post_init__(self) -> None:
         #: The cost of all writes so far. The `WriteGate` adds to it.
         self.written = 0
-        self._waiters = waiters
-        self._cluster = cluster
-        self._can_wait = can_wait
-        self._backlog_bytes = backlog_bytes
         self._open: deque[_Marker] = deque()
         # The time and `_confirmed` at the latest markers, which give the rate of the region.
         self._history: deque[tuple[float, int]] = deque(maxlen=_BURST_STEPS)

@@ -6,6 +6,7 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable
+from dataclasses import dataclass
 
 import trio
 
@@ -25,6 +26,7 @@ _TURN_NS = 5_000_000  # the longest time that the network thread spends at once 
 _NAMES = {"set": b"set", "deleted": b"del", "expired": b"expired", "evicted": b"evicted"}
 
 
+@dataclass(eq=False, repr=False)
 class RedisServer[C: Recipient]:
     """The shared state of all clients. All methods belong to the thread of the network, except `_note`.
 
@@ -34,17 +36,14 @@ class RedisServer[C: Recipient]:
     lock.
     """
 
-    def __init__(
-        self,
-        keyspace: Keyspace,
-        subscribe: Callable[..., Subscription],
-        wake: Callable[[], object],
-        password: bytes,
-        is_bootstrapping: Callable[[], bool],
-        change: Callable[[Callable[[Reading], int], int], int],
-    ) -> None:
-        self.keyspace = keyspace
-        self.password = password
+    keyspace: Keyspace
+    _subscribe: Callable[..., Subscription]
+    _wake: Callable[[], object]
+    password: bytes
+    _is_bootstrapping: Callable[[], bool]
+    _change: Callable[[Callable[[Reading], int], int], int]
+
+    def __post_init__(self) -> None:
         self.run_id = secrets.randbits(160)
         self.port = 0
         self.most_clients = 0
@@ -61,12 +60,8 @@ class RedisServer[C: Recipient]:
         self.connections = self.commands = self.refused = 0
         #: The hits and misses at this start or the last CONFIG RESETSTAT. INFO subtracts them, so that the node's own
         #: metrics need no reset.
-        self.before_reset = keyspace.counts.hits, keyspace.counts.misses
-        self._is_bootstrapping = is_bootstrapping
-        self._change = change
+        self.before_reset = self.keyspace.counts.hits, self.keyspace.counts.misses
         self._loading = True
-        self._subscribe = subscribe
-        self._wake = wake
         self._subscription: Subscription | None = None
         self.wishes_changed = False  # a client's tracking or subscriptions have changed, so `listen` is due
         self._events: deque[tuple[Key | None, str, Recipient | None]] = deque()
