@@ -63,10 +63,6 @@ class Conditions:
                 found.append(Condition(name, subject, f"{text} (and {more} more like this)" if more else text))
         return found
 
-    def texts(self) -> list[str]:
-        """The message of each current condition, as `status()` shows it."""
-        return [each.text for each in self.current()]
-
     def begin(
         self, case: str, text: str, *, warn: bool = True, lasts_s: float = inf, error: BaseException | None = None
     ) -> None:

@@ -20,6 +20,7 @@ from crdtcache.errors import ConfigError
 from crdtcache.network.connecting import tcp_sockets
 from crdtcache.network.framing import joined
 from crdtcache.tuning import Tuning
+from tests.conditions import texts
 from tests.ports import free_port
 from tests.system.network.support import QUICK, Party, drained, raw, running
 from tests.unit.network.test_driver import converged, hello_frame, lines
@@ -161,7 +162,7 @@ async def test_a_refusal_is_forgotten_if_the_member_has_called_meanwhile():
                 met.set()
                 await aeventually(lambda: not first.replica.links.directory.book.addresses[address].calling_ns)
                 await trio.sleep(0.1)
-                assert first.driver.conditions.texts() == []
+                assert texts(first.driver.conditions) == []
         nursery.cancel_scope.cancel()
 
 
@@ -250,10 +251,10 @@ async def test_seeds_without_addresses_are_one_warning_and_asked_for_again(caplo
             text = f"no address for late.example:{port}: Name or service not known; asking again"
             await aeventually(lambda: lines(caplog, logging.DEBUG).count(text) >= 2)
             assert lines(caplog, logging.WARNING).count(text) == 1
-            assert second.driver.conditions.texts() == [text]
+            assert texts(second.driver.conditions) == [text]
             answers.append((socket.AF_INET, 1, 6, "", (host, 0)))
             await aeventually(lambda: first.get("x") == 1)
-            assert second.driver.conditions.texts() == []
+            assert texts(second.driver.conditions) == []
 
 
 async def test_when_a_member_goes_the_names_are_asked_again(monkeypatch):

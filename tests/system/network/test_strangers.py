@@ -11,6 +11,7 @@ from crdtcache.core.events import Dial, PeerUp
 from crdtcache.core.wire.frames import frame
 from crdtcache.network.connecting.admission import Strangers
 from crdtcache.network.framing import joined
+from tests.conditions import texts
 from tests.system.network.support import Party, drained, raw, running
 from tests.waiting import aeventually
 
@@ -80,7 +81,7 @@ async def test_thousands_of_refusals_are_one_warning_without_a_strangers_words(c
             await stream.send_eof()
             await drained(stream)
             await stream.aclose()
-        [text] = first.driver.conditions.texts()
+        [text] = texts(first.driver.conditions)
         assert text.startswith("refused 20 connections so far, the last one from 127.0.0.1: wrong secret")
     assert len([r for r in caplog.records if "refused" in r.getMessage()]) == 1
     assert "evil" not in caplog.text

@@ -15,6 +15,7 @@ from crdtcache.network.framing import joined
 from crdtcache.network.security.hello import pack
 from crdtcache.tuning import Tuning
 from sim.checks.structure import check_replica
+from tests.conditions import texts
 from tests.memory_network import Network
 from tests.system.network.support import QUICK, Party, drained, node_of, raw, running
 from tests.transports import TRANSPORT
@@ -262,7 +263,7 @@ async def test_a_node_that_does_not_belong_here_is_refused_and_each_log_says_so_
             assert second.get("x") is None
             warnings = [line for line in lines(caplog, logging.WARNING) if reason in line]
             assert len(warnings) == 2, warnings
-            assert any(reason in text for text in second.driver.conditions.texts())
+            assert any(reason in text for text in texts(second.driver.conditions))
 
 
 async def test_another_cluster_at_the_address_of_a_former_member_is_no_problem(in_memory):
@@ -277,7 +278,7 @@ async def test_another_cluster_at_the_address_of_a_former_member_is_no_problem(i
         other = Party("d", listen=address, cluster="another")
         async with running(other.driver):
             await aeventually(lambda: address not in first.replica.links.directory.book.addresses)
-            assert first.driver.conditions.texts() == []
+            assert texts(first.driver.conditions) == []
             assert first.driver.refusal == ""
 
 
@@ -316,7 +317,7 @@ async def test_a_node_whose_peers_cannot_be_reached_works_and_says_once_that_it_
     async with running(alone.driver):
         alone.set("x", 1)
         assert alone.get("x") == 1
-        await aeventually(lambda: any("working alone" in text for text in alone.driver.conditions.texts()))
+        await aeventually(lambda: any("working alone" in text for text in texts(alone.driver.conditions)))
         assert lines(caplog, logging.WARNING) == []  # shown at once; told of when it lasts
         await aeventually(lambda: lines(caplog, logging.WARNING))
         await trio.sleep(10)
@@ -348,8 +349,8 @@ async def test_a_peer_that_is_no_node_is_reported_and_called_ever_more_slowly(in
     async with trio.open_nursery() as nursery:
         alone = Party("a", peers=[await serve(nursery, strange)])
         async with running(alone.driver):
-            await aeventually(lambda: any(words in text for text in alone.driver.conditions.texts()))
-            assert "working alone" in alone.driver.conditions.texts()[0]
+            await aeventually(lambda: any(words in text for text in texts(alone.driver.conditions)))
+            assert "working alone" in texts(alone.driver.conditions)[0]
             assert 1 <= len(calls) <= 30  # from some ms apart to `redial_ms`
         nursery.cancel_scope.cancel()
 

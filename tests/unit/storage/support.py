@@ -10,6 +10,7 @@ from crdtcache.process.clocks import SystemClock
 from crdtcache.storage.node_parts import NodeParts
 from crdtcache.storage.saving.thread import Saver
 from crdtcache.telemetry.progress import StartProgress
+from tests.conditions import texts
 
 
 class Process:
@@ -44,7 +45,7 @@ class Process:
 
     @property
     def conditions(self) -> list[str]:
-        return self.saver.conditions.texts()
+        return texts(self.saver.conditions)
 
     @property
     def continues(self) -> bool:
