@@ -4,7 +4,7 @@ import random
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass
+from dataclasses import InitVar, dataclass
 from functools import partial
 from typing import Final
 
@@ -64,25 +64,21 @@ class Order:
                 raise ConfigError(f"a {self.kind} has no {option}=, which is for {', '.join(kinds)}")
 
 
+@dataclass(eq=False, repr=False)
 class Faults:
     """Makes faults, except those whose numbers are in `without`, and records them in `steps`."""
 
-    def __init__(
-        self,
-        system: System,
-        hosts: Sequence[Host],
-        steps: list[Fault | Request],
-        without: Collection[int],
-        observers: list[Task],
-    ) -> None:
+    system: InitVar[System]
+    _hosts: Sequence[Host]
+    _steps: list[Fault | Request]
+    _without: Collection[int]
+    _observers: list[Task]
+
+    def __post_init__(self, system: System) -> None:
         #: How many faults have not ended.
         self.open = 0
         self._scheduler = system.scheduler
         self._network = system.tcp.network
-        self._hosts = hosts
-        self._steps = steps
-        self._without = without
-        self._observers = observers
         self._slowdowns: defaultdict[tuple[int, int], list[Fault]] = defaultdict(list)  # by link
 
     def begin(self, order: Order) -> None:
