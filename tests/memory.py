@@ -199,6 +199,9 @@ class MemoryCluster(LocalCluster):
             self._close = stack.pop_all().close
         return self
 
+    def __exit__(self, *_: object) -> None:
+        self._close()
+
     async def _carry(self) -> None:
         self._token = trio.lowlevel.current_trio_token()
         async with trio.open_nursery() as self._nursery:
