@@ -8,7 +8,6 @@ and the memory, and has keys and a `clear()` of its own.
 """
 
 import logging
-import os
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
@@ -21,11 +20,10 @@ from django.utils.module_loading import import_string
 from crdtcache import ConfigError
 from crdtcache.config.names import warn_unless_bare
 from crdtcache.contrib._django.places import adapter_of
-from crdtcache.contrib._shared.first_use import FirstUse, failed_start_logged
+from crdtcache.contrib._shared.first_use import FirstUse, failed_start_logged, is_first_request
 from crdtcache.contrib.django_settings import own_aliases
 
 _MOST_CHARACTERS = 64
-_served: set[int] = set()  # the pids of this process and its ancestors, if they have served a request
 
 
 def namespace_of(options: Mapping[str, Any]) -> str:
@@ -79,8 +77,7 @@ def owns_results_of_node(backend: Any) -> bool:
 
 def join_once(**_: object) -> None:
     """Start the nodes of all aliases at the first request of this process, even if that request uses none."""
-    if os.getpid() not in _served:
-        _served.add(os.getpid())
+    if is_first_request():
         join_all()
 
 

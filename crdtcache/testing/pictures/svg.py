@@ -18,6 +18,7 @@ from html import escape
 
 WIDTH, LEFT, RIGHT = 900, 96, 210
 """The width of every drawing in px, and the margins for labels. They are equal, so that all time axes are aligned."""
+
 COLOURS = 8
 """Classes c0..c7 (filled) and l0..l7 (lines), for nodes."""
 
