@@ -14,6 +14,7 @@ ones once their handshake says whose they are.
 import socket
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
 
 import trio
@@ -46,6 +47,7 @@ def reset(stream: trio.SocketStream) -> None:
     stream.socket.close()
 
 
+@dataclass(eq=False, repr=False)
 class Relay:
     """One listening port per node of `places` (its name -> where it is).
 
@@ -54,19 +56,13 @@ class Relay:
     is called for each chunk.
     """
 
-    def __init__(
-        self,
-        places: Mapping[str, str],
-        *,
-        field: str,
-        target: Callable[[str], tuple[str, int] | None],
-        delay: Callable[[str, str], float],
-    ) -> None:
-        self._places = places
-        self._known = set(places.values())
-        self._field = field
-        self._target = target
-        self._delay = delay
+    places: Mapping[str, str]
+    field: str
+    target: Callable[[str], tuple[str, int] | None]
+    delay: Callable[[str, str], float]
+
+    def __post_init__(self) -> None:
+        self._known = set(self.places.values())
         self._cut: Callable[[str, str], bool] = _nobody
         self._throttled: Callable[[str, str], bool] = _nobody
         self._bits_per_second = 0.0
@@ -76,7 +72,7 @@ class Relay:
     async def listen(self, nursery: trio.Nursery) -> dict[str, int]:
         """Open a port for each node and serve it in `nursery`; returns name -> port."""
         ports = {}
-        for name in self._places:
+        for name in self.places:
             listeners = await trio.open_tcp_listeners(0, host="127.0.0.1")
             ports[name] = int(listeners[0].socket.getsockname()[1])
             nursery.start_soon(trio.serve_listeners, partial(self._serve, name), listeners)
@@ -106,19 +102,19 @@ class Relay:
         if self._throttled(source, target):
             sent = max(sent, self._busy_until.get((source, target), sent)) + 8 * size / self._bits_per_second
             self._busy_until[source, target] = sent
-        return sent + self._delay(source, target)
+        return sent + self.delay(source, target)
 
     async def _serve(self, name: str, near: trio.SocketStream) -> None:
         """One connection that was dialled to the service `name`."""
         try:
             handshake = await _read_handshake(near)
-            source, target = named_in(handshake, self._field), self._places[name]
+            source, target = named_in(handshake, self.field), self.places[name]
             if source is None or source not in self._known:
                 return  # the caller is no node of this cluster
             if not self._cut(source, target):
                 # Imitate the delay of TCP's handshake: SYN there, SYN-ACK back, and the ACK with the HELLO there again.
-                await trio.sleep(2 * self._delay(source, target) + self._delay(target, source))
-            address = self._target(name)
+                await trio.sleep(2 * self.delay(source, target) + self.delay(target, source))
+            address = self.target(name)
             if address is None or self._cut(source, target):
                 return
             far = await trio.open_tcp_stream(*address)
