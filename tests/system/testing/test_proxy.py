@@ -144,7 +144,7 @@ async def test_a_cut_resets_what_is_open_drops_what_is_in_flight_and_refuses_new
     await take(inside, len(greeting("eu")))
     taken = trio.Event()
     with monkeypatch.context() as patch:
-        patch.setattr(relay, "_delay", lambda *_: taken.set() or 60.0)
+        patch.setattr(relay, "delay", lambda *_: taken.set() or 60.0)
         await crossing.send_all(b"never seen")
         await taken.wait()
     assert relay.cut(around_ap) == 1

@@ -66,7 +66,7 @@ CALLS = {
 @pytest.mark.parametrize("call", CALLS)
 def test_a_comparison_that_empties_the_table(call, policy):
     table = filled(2_000, policy)
-    assert CALLS[call](table, Meddler(1_999, partial(table.rebuild, None))) is None
+    assert CALLS[call](table, Meddler(1_999, partial(table.rebuild, forget=True))) is None
     assert not table.entries
     check_table(table)
 
