@@ -21,6 +21,7 @@ import copy
 import logging
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
+from dataclasses import InitVar, dataclass
 from math import inf
 from weakref import WeakValueDictionary
 
@@ -55,6 +56,7 @@ _INHERIT_S = 1.0  # the interval between checks whether a taken port has become 
 _log = logging.getLogger("crdtcache")
 
 
+@dataclass(eq=False, repr=False)
 class Listener:
     """The listeners, the calls and the resolved names of one node. Belongs to the thread of the driver.
 
@@ -65,39 +67,29 @@ class Listener:
     Raises `ConfigError` for errors that show without the network.
     """
 
-    def __init__(
-        self,
-        replica: Replica,
-        lock: AbstractContextManager[object],
-        clock: TimeSource,
-        *,
-        listen: str | None = "auto",
-        peers: SeedSource,
-        credentials: CredentialSource | None,
-        exposed: str = "",
-        compress: bool = True,
-        parent: str = "",
-        awaits_port: bool = False,
-    ) -> None:
+    _replica: Replica
+    _lock: AbstractContextManager[object]
+    _clock: TimeSource
+    peers: InitVar[SeedSource]
+    credentials: CredentialSource | None
+    listen: str | None = "auto"
+    exposed: str = ""
+    compress: bool = True
+    parent: str = ""
+    awaits_port: bool = False
+
+    def __post_init__(self, peers: SeedSource) -> None:
         self.address = ""  # the "host:port" where it listens, once open
         self.conditions = Conditions()
         self.found: list[str] = []  # the addresses of all seeds; empty while any seed has none
-        self._replica = replica
-        self._lock = lock
-        self._clock = clock
-        self._listen = listen
         self._seeds = Seeds(peers)
-        self._credentials = credentials
-        self._exposed = exposed
-        self._compress = compress
-        self._parent = parent
-        self._awaits_port = awaits_port
         self._foreign_until_s = -inf  # until this time of trio, the taken port counts as that of another service
+        replica = self._replica
         self._tuning = replica.tuning
         self._given = str(parse(replica.profile.advertise, "advertise=")) if replica.profile.advertise else ""
         if self._given and parse(self._given, "advertise=").wildcard:
             raise ConfigError(f"advertise={replica.profile.advertise!r} is a place to listen, not one to call")
-        check_hello(replica.links.hello(clock.reading()))
+        check_hello(replica.links.hello(self._clock.reading()))
         self._admission = self._new_admission()
         self._listening: Listening | None = None
         self._nursery: trio.Nursery | None = None
@@ -107,9 +99,9 @@ class Listener:
         self._fewer = trio.Event()
 
     def _new_admission(self) -> Admission:
-        credentials = self._credentials or (lambda: without_secret(insecure=not self._exposed))
+        credentials = self.credentials or (lambda: without_secret(insecure=not self.exposed))
         calls = self._learn_own_address, self._connect
-        return Admission(self._replica, self._lock, self._clock, credentials, self.conditions, *calls, self._compress)
+        return Admission(self._replica, self._lock, self._clock, credentials, self.conditions, *calls, self.compress)
 
     async def _connect(self, address: str) -> trio.abc.Stream | str:
         limiter = self._limiters.setdefault(address, trio.CapacityLimiter(_MOST_RESOLVERS))
@@ -123,15 +115,15 @@ class Listener:
         self._own_address = OwnAddress(self._replica, self._lock)
         self.address = ""
         advertise = self._given
-        if self._credentials is not None:
-            if self._exposed and not all(seed.loopback for seed in self._seeds.given):
-                raise ConfigError(f"peers= are on other machines, and {self._exposed}")
-            await trio.to_thread.run_sync(self._credentials)  # deriving keys from a secret takes 0.1 s, once
-        is_unconfigured = self._listen == "auto" and not (self._seeds or self._parent)
+        if self.credentials is not None:
+            if self.exposed and not all(seed.loopback for seed in self._seeds.given):
+                raise ConfigError(f"peers= are on other machines, and {self.exposed}")
+            await trio.to_thread.run_sync(self.credentials)  # deriving keys from a secret takes 0.1 s, once
+        is_unconfigured = self.listen == "auto" and not (self._seeds or self.parent)
         if is_unconfigured:
             await warn_if_apart(self.conditions)  # before the start returns, because a command may end at once
-        if self._listen is not None:
-            listening = self._listening = _reopened(former) or await self._bind(self._listen)
+        if self.listen is not None:
+            listening = self._listening = _reopened(former) or await self._bind(self.listen)
             self.address = str(listening.address)
             advertise = first_address(self._given, self._as_advertised(listening))
             _log.info("listening at %s", self.address)
@@ -151,21 +143,21 @@ class Listener:
             self._replica.joining.set_blocker("neighbours", holds=self._unasked)
             # Without `peers=`, use the port's owner and the parent process as seeds right now. `_find_seeds` does so
             # too, but a short-lived node may stop before that task runs.
-            if self._near and not self._seeds and (self._parent or not WORKER):
+            if self._near and not self._seeds and (self.parent or not WORKER):
                 self._replica.links.learn_seeds(self._near, self._clock.reading())
 
     def _as_advertised(self, listening: Listening) -> Listening:
-        if self._awaits_port and listening.taken is not None:
+        if self.awaits_port and listening.taken is not None:
             return listening._replace(address=listening.address._replace(port=listening.taken.port))
         return listening
 
     async def _bind(self, listen: str) -> Listening:
-        local, exposed = self._seeds.loopback, self._exposed
+        local, exposed = self._seeds.loopback, self.exposed
         asked_until = trio.current_time() + TIMEOUTS.port_release_s
         ours, last = None, False
         while True:
             try:
-                return await tcp_sockets.bind(listen, local=local, exposed=exposed, share=bool(self._parent))
+                return await tcp_sockets.bind(listen, local=local, exposed=exposed, share=bool(self.parent))
             except PortTaken as taken:
                 if last:
                     if ours is None:
@@ -241,7 +233,7 @@ class Listener:
 
     def _open_own_seed(self, address: str) -> None:
         """Listen at `address`, where no process listens, if it is a seed that means this node."""
-        if self._listen != "auto" or self._listening is None or self._nursery is None:
+        if self.listen != "auto" or self._listening is None or self._nursery is None:
             return
         seed = parse(address, "peers")
         is_own_name = self._listening.address.wildcard and self._seeds.is_own_name(address)
@@ -278,14 +270,14 @@ class Listener:
     @property
     def shared(self) -> bool:
         """Whether another worker of this service seems to run on this machine."""
-        return bool(self._parent) or (self._listening is not None and self._listening.taken is not None)
+        return bool(self.parent) or (self._listening is not None and self._listening.taken is not None)
 
     @property
     def _near(self) -> list[str]:
         """The nodes of this machine that are called without being in `peers`: the owner of the port, and the parent."""
         taken = self._listening.taken if self._listening is not None else None
-        called = taken is not None and (self._listen != "auto" or self._parent or self._seeds)
-        return [str(taken)] * bool(called) + [self._parent] * bool(self._parent)
+        called = taken is not None and (self.listen != "auto" or self.parent or self._seeds)
+        return [str(taken)] * bool(called) + [self.parent] * bool(self.parent)
 
     @property
     def _listeners(self) -> Sequence[trio.abc.Listener[trio.abc.Stream]]:
@@ -344,8 +336,8 @@ class Listener:
         """
         seeds = set(self._replica.links.directory.book.seeds())
         # An address that is listed twice is both the parent and a configured seed, and so stays.
-        is_extra = len(self.found) > 1 and self.found.count(self._parent) == 1
-        return seeds - {self._parent} if is_extra else seeds
+        is_extra = len(self.found) > 1 and self.found.count(self.parent) == 1
+        return seeds - {self.parent} if is_extra else seeds
 
     def look_for_neighbours(self) -> None:
         """If this node is about to found a cluster, first look for other nodes on this machine."""
@@ -429,7 +421,7 @@ class Listener:
 
     def _port_of_seeds(self) -> int | None:
         """The port in `peers=`, if `listen=` was left out although no seed has the default port."""
-        return unusual_port(self._seeds.given) if self._listen == "auto" else None
+        return unusual_port(self._seeds.given) if self.listen == "auto" else None
 
     def _note_alone(self, address: str, why: str) -> None:
         # The nodes of a service start together. So an unreachable peer in the first moments is no reason to warn.
