@@ -93,6 +93,12 @@ class TrioLoop:
 
     # ---- in other threads -----------------------------------------------------------------------------------------
 
+    def call(self, function: Callable[[], object]) -> None:
+        """Schedule `function` in the trio loop from any thread. Does nothing if the loop is not running."""
+        if (token := self.token) is not None:
+            with contextlib.suppress(trio.RunFinishedError):
+                token.run_sync_soon(function)
+
     def start_thread(self, main: Callable[[], None], name: str, timeout: float | None) -> None:
         """Run `main` in a new thread, and wait for the event `started` unless `timeout` is None.
 
@@ -123,9 +129,7 @@ class TrioLoop:
 
     def _ask_to_end(self, seconds: float) -> None:
         self.closing.set()
-        if (token := self.token) is not None:
-            with contextlib.suppress(trio.RunFinishedError):
-                token.run_sync_soon(self._request_stop, seconds)
+        self.call(partial(self._request_stop, seconds))
         # Remove the exit hook last. If a signal handler raises before this line, the hook still stops the node.
         not_at_exit(self._at_exit)
 
