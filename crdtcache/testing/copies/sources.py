@@ -9,7 +9,6 @@ import __future__
 
 import ast
 import dis
-import gc
 import sys
 import traceback
 import warnings
@@ -25,6 +24,7 @@ from types import CodeType, ModuleType
 from typing import Any, Final
 
 from crdtcache.testing.virtual.scheduler import here
+from crdtcache.testing.virtual.system import collect_garbage
 
 
 @dataclass
@@ -106,7 +106,7 @@ class ModuleSource(Loader):
             return True
         if statement.defines_a_class:
             statement.is_rejected_class = True
-            gc.collect()  # the library may know the half-made class by a weak reference, and the collector is off
+            collect_garbage()  # because the library may still know the half-made class by a weak reference
         return False
 
     def _is_of_a_library(self, error: Exception) -> bool:
