@@ -309,7 +309,8 @@ def test_a_caller_that_waits_for_the_mutex_of_dogpile_gets_no_row_from_before_a_
 
 
 def test_a_result_of_dogpile_replaces_what_its_creator_has_set():
-    region = region_of(Node())
-    region.delete("price")
-    assert region.get_or_create("price", lambda: region.set("price", "pending") or "done") == "done"
-    assert region.get("price") == "done"
+    with Node(listen=None, control=False) as node:
+        region = region_of(node)
+        region.delete("price")
+        assert region.get_or_create("price", lambda: region.set("price", "pending") or "done") == "done"
+        assert region.get("price") == "done"
