@@ -531,6 +531,15 @@ def test_neither_a_clock_nor_a_third_host_exempts_a_confirmed_invalidation(regio
 
 
 @pytest.mark.parametrize(
+    ("host", "read_at", "clocks", "is_exempt"),
+    [(3, 1.02, [SLOW_CLOCK], True), (1, 1.02, [SLOW_CLOCK], False), (3, 3, [SLOW_CLOCK], False), (3, 1.02, [], False)],
+)
+def test_only_a_bystander_may_serve_a_crossed_result_until_it_hears_of_its_end(host, read_at, clocks, is_exempt):
+    calls = [call(0.985, 2, "load", result=(0, 0.99)), CHANGE, call(read_at, host, "load", result=(0, 0.99))]
+    assert broken(calls, *clocks, n=3) == ([] if is_exempt else ["a confirmed invalidation holds"])
+
+
+@pytest.mark.parametrize(
     ("read_at", "faults", "is_exempt"),
     [
         (1.1, [], True),

@@ -54,6 +54,9 @@ def checks(calls, promises):
         if any(_cannot_learn_of_a_delete(source, calls, promises) for source in sources):
             continue
         for change in answered(calls, "change", "clear", key=read.key):
+            is_bystander = read.host not in (change.host, *(source.host for source in sources))
+            if is_bystander and _may_await_a_repeat(read, change, sources, promises):
+                continue  # the ack goes to the host of `change`, and may be quicker than the news to another
             if _is_confirmed(change, read, sources, promises):
                 yield Check(_CONFIRMED[change.name], read.result[0] >= change.result, (change, read))
             elif not _may_await_a_repeat(read, change, sources, promises):
