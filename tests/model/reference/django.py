@@ -66,6 +66,7 @@ class Django:
             raise TypeError("no number")
         if (entry := self._cache._present(key)) and entry.tags and isinstance(entry.value, int):
             self._cache.set(key, entry.value + delta, keep_ttl=True, tags=entry.tags)
+            self._world.update(self._cache._slot(key), of_function=entry.of_function)  # it keeps its hidden tag too
             return entry.value + delta
         return self._cache.incr(key, delta, None)
 

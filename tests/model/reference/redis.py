@@ -132,7 +132,7 @@ class Redis:
             raise ResponseError("the same key")
         if not (entry := self._find(key)) or (not replace and self._find(other_key)):
             return 0
-        self._put(other_key, entry.value, entry.expires, entry.tags)
+        self._put(other_key, entry.value, entry.expires, entry.tags, of_function=entry.of_function)  # a hidden tag
         return 1
 
     def rename(self, key, other_key):
