@@ -111,7 +111,8 @@ class Site:
         """Wait until each of `workers`, by default all, is ready and knows the replicas of all hosts."""
         for worker in workers or self.workers:
             assert worker("cache.wait_ready(60)") is True
-            linked = "sum(bool(peer.address) and peer.connected for peer in cache.peers)"
+            # `peers` would ask the replica. After a kill, the worker has only the list that it was last sent.
+            linked = "sum(bool(peer.address) and peer.connected for peer in cache._members())"
             eventually(lambda worker=worker, linked=linked: worker(linked) == len(self.addresses))
 
     def replica(self, host: int) -> int:

@@ -78,7 +78,7 @@ def test_concurrent_asyncio_requests_cross_a_kill_without_a_failure_or_a_lost_wr
 
 
 @pytest.mark.long
-def test_a_worker_shows_its_own_secrets_and_not_those_of_a_replica_from_before_a_rotation():
+def test_a_worker_shows_its_own_secrets_and_not_those_of_a_replica_from_before_a_rotation(tmp_path):
     with site(has_disks=False) as pair:
         old = pair.secret
         new = os.urandom(20).hex()
@@ -93,7 +93,9 @@ def test_a_worker_shows_its_own_secrets_and_not_those_of_a_replica_from_before_a
         other = pair.worker(1)
         pair.await_ready(worker, other)
 
+        delay_successors(worker, until=tmp_path / "held")
         pair.kill_and_hold(0)
+        (tmp_path / "held").touch()
         eventually(lambda: worker.neighbour)
 
 
