@@ -54,7 +54,7 @@ class Redis:
             return former
         is_lock = set_condition == "NX" and len(lifetime_or_keep) == 2
         with self._world.without_lag() if set_condition == "NX" else nullcontext():
-            self._put(key, text, self._expiry(lifetime_or_keep, old), pinned=is_lock)
+            self._put(key, text, self._expiry(lifetime_or_keep, old), pinned=is_lock, added=set_condition == "NX")
         return former if with_get else "OK"
 
     def setnx(self, key, text):

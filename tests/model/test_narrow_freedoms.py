@@ -1,0 +1,87 @@
+"""The freedoms about loaded values end where the manual says, so the model rejects the faults next to them."""
+
+import pytest
+
+from crdtcache import MISSING
+from tests.model.application import Application, Design, Source
+from tests.model.reference.functions import Node
+from tests.model.reference.world import World
+
+SHORT_S, SLIDING_S = 60, 5_400
+
+
+def allowed(*steps, is_sliding=False) -> list:
+    """All results that the model allows for the last of `steps`. Each step gets the application and the world."""
+    world = World(0.0, ["item:a", "page:a"], [])
+    design = Design("item", "page", {"ttl": SLIDING_S}, [], has_loader=False, is_sliding=is_sliding)
+    application = Application(Node(world, "first", "eu"), design)
+    outcomes = [(None, world.state)]
+    for step in steps:
+        outcomes = [
+            outcome
+            for _, state in outcomes
+            for outcome in world.outcomes(state, lambda step=step: step(application, world))
+        ]
+    results = [result for result, _ in outcomes]
+    return [result for index, result in enumerate(results) if result not in results[:index]]
+
+
+def call(function: str, answer):
+    def step(application, world):
+        application.source = Source(answer)
+        return getattr(application, function)("a")
+
+    return step
+
+
+def on_items(method: str, *args, **options):
+    return lambda application, world: getattr(application.items, method)("a", *args, **options)
+
+
+def restart(application, world):
+    world.restart()
+
+
+def invalidate(application, world):
+    application.item.invalidate("a")
+
+
+@pytest.mark.parametrize(
+    ("changes", "reloaded", "pages"),
+    [
+        ([on_items("delete")], "old", [MISSING, ["old"]]),
+        ([on_items("delete")], "new", [MISSING]),
+        ([invalidate], "old", [MISSING]),
+        ([on_items("delete"), invalidate], "old", [MISSING]),
+        ([on_items("set", "new"), on_items("delete")], "old", [MISSING, ["old"]]),
+        ([on_items("set", "old")], "old", [MISSING]),
+    ],
+)
+def test_a_page_outlives_the_delete_of_its_part_only_by_an_equal_reload(changes, reloaded, pages):
+    steps = [call("page", "old"), *changes, call("item", reloaded), lambda application, _: application.page.peek("a")]
+    assert allowed(*steps) == pages
+
+
+@pytest.mark.parametrize(
+    ("writes", "ttls"),
+    [
+        ([on_items("add", 1, ttl=SHORT_S)], [SLIDING_S, SHORT_S]),
+        ([on_items("add", 1, ttl=SHORT_S), on_items("touch", SHORT_S)], [SLIDING_S]),
+        ([on_items("set", 1, ttl=SHORT_S)], [SLIDING_S]),
+        ([on_items("get_or_set", lambda: 1, ttl=SHORT_S)], [SHORT_S]),
+    ],
+)
+def test_only_an_added_value_may_slide_or_not(writes, ttls):
+    assert allowed(*writes, on_items("get"), on_items("ttl"), is_sliding=True) == ttls
+
+
+@pytest.mark.parametrize(
+    ("before", "results"),
+    [
+        ([on_items("get_or_set", lambda: "plain"), restart], ["result", "plain"]),
+        ([restart, on_items("get_or_set", lambda: "plain")], ["result"]),
+        ([on_items("set", "plain"), restart], ["result"]),
+    ],
+)
+def test_a_function_serves_only_a_loaded_value_from_before_a_restart(before, results):
+    assert allowed(*before, call("item", "result")) == results
