@@ -29,7 +29,7 @@ static void move_to_group(Table *table, Record *record, Group group, bool at_fro
         table->group_size[record->group]--;
     }
     if ((group == UNUSED) != (record->group == UNUSED))
-        table->unused_bytes += (group == UNUSED ? 1 : -1) * weight(record_value(record));
+        table->unused_bytes += (group == UNUSED ? 1 : -1) * (weight(record->key) + weight(record_value(record)));
     if (is_apart(group) || is_apart(record->group))
         count_apart(table, record, group);
     if ((group == HIDDEN) != (record->group == HIDDEN) && is_own_tag(record->key))

@@ -144,7 +144,8 @@ def _check_prefixes(prefixes: Prefixes) -> None:
 
 def _check_order(order: Lru) -> None:
     """Each visible key is in one group of the eviction policy."""
-    assert order._unused_bytes == sum([weight(entry[VALUE]) for entry in order.unused.values()]), "unused bytes"
+    sizes = [weight(key) + weight(entry[VALUE]) for key, entry in order.unused.items()]
+    assert order._unused_bytes == sum(sizes), "unused bytes"
     keys = [*order.unused, *order.old, *order.young]
     assert len(dict.fromkeys(keys)) == len(keys), "a key in two groups"
     if isinstance(order, Sieve):

@@ -57,7 +57,7 @@ class Sieve(Lru):
             used = self._evicted.pop(key, -2) >= self._generation - 1 and used
         super().enter(key, entry, used)
 
-    def enter_all(self, entries: Sequence[tuple[Key, Entry]], value_bytes: int) -> None:  # noqa: ARG002 - none is unused
+    def enter_all(self, entries: Sequence[tuple[Key, Entry]], size: int) -> None:  # noqa: ARG002 - none is unused
         """Add new keys that other nodes have written."""
         for key, entry in entries:
             self.enter(key, entry, used=False)
