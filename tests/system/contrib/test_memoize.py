@@ -32,8 +32,15 @@ def test_the_reset_of_a_function_is_repeated_at_the_commit(alone, was_called):
     assert role("ada") == "guest"
 
 
+DELETES = {
+    "delete_memoized": lambda cache, role: cache.delete_memoized(role, "ada"),
+    "delete_many": lambda cache, role: cache.delete_many("other", role.make_cache_key(role.uncached, "ada")),
+}
+
+
+@pytest.mark.parametrize("delete", DELETES.values(), ids=DELETES)
 @pytest.mark.parametrize("deleter", [0, 1])
-def test_the_delete_of_a_result_holds_whichever_version_wins_after_a_partition(deleter):
+def test_the_delete_of_a_result_holds_whichever_version_wins_after_a_partition(deleter, delete):
     roles = {"ada": "admin", "bob": "admin"}
     with MemoryCluster(2) as cluster:
         hosts = [memoized(node, roles) for node in cluster]
@@ -42,8 +49,7 @@ def test_the_delete_of_a_result_holds_whichever_version_wins_after_a_partition(d
             assert role("ada") == role("bob") == "admin"
             cluster.advance(0.1)
         roles.update(ada="guest", bob="not read")
-        cache, role = hosts[deleter]
-        cache.delete_memoized(role, "ada")
+        delete(*hosts[deleter])
         cluster.heal()
         assert cluster.converged()
         assert [(role("ada"), role("bob")) for _, role in hosts] == [("guest", "admin")] * 2
