@@ -539,6 +539,11 @@ def test_only_a_bystander_may_serve_a_crossed_result_until_it_hears_of_its_end(h
     assert broken(calls, *clocks, n=3) == ([] if is_exempt else ["a confirmed invalidation holds"])
 
 
+def test_a_fault_long_after_a_confirmed_invalidation_exempts_no_bystander():
+    calls = [call(0.985, 2, "load", result=(0, 0.99)), CHANGE, call(25, 3, "load", result=(0, 0.99))]
+    assert broken(calls, SLOW_CLOCK, Trouble("cut", "eu-5", 24, 30), n=5) == ["a confirmed invalidation holds"]
+
+
 @pytest.mark.parametrize(
     ("read_at", "faults", "is_exempt"),
     [

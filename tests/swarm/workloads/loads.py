@@ -55,7 +55,9 @@ def checks(calls, promises):
             continue
         for change in answered(calls, "change", "clear", key=read.key):
             is_bystander = read.host not in (change.host, *(source.host for source in sources))
-            if is_bystander and _may_await_a_repeat(read, change, sources, promises):
+            spread = change.ended + SPREAD_S
+            may_not_have_heard = is_bystander and (read.began < spread or promises.troubles(change.began, spread))
+            if may_not_have_heard and _may_await_a_repeat(read, change, sources, promises):
                 continue  # the ack goes to the host of `change`, and may be quicker than the news to another
             if _is_confirmed(change, read, sources, promises):
                 yield Check(_CONFIRMED[change.name], read.result[0] >= change.result, (change, read))
