@@ -42,6 +42,14 @@ def restart(application, world):
     world.restart()
 
 
+def wait(application, world):
+    world.pass_time(SHORT_S)
+
+
+def peek_page(application, world):
+    return application.page.peek("a")
+
+
 def invalidate(application, world):
     application.item.invalidate("a")
 
@@ -58,8 +66,22 @@ def invalidate(application, world):
     ],
 )
 def test_a_page_outlives_the_delete_of_its_part_only_by_an_equal_reload(changes, reloaded, pages):
-    steps = [call("page", "old"), *changes, call("item", reloaded), lambda application, _: application.page.peek("a")]
+    steps = [call("page", "old"), *changes, call("item", reloaded), peek_page]
     assert allowed(*steps) == pages
+
+
+@pytest.mark.parametrize(
+    ("writes", "may_stay"),
+    [
+        ([on_items("incr", ttl=SHORT_S)], True),
+        ([on_items("set", 1, ttl=SHORT_S)], False),
+        ([on_items("delete"), on_items("incr", ttl=SHORT_S)], False),
+        ([on_items("incr", ttl=SHORT_S), invalidate], False),
+    ],
+)
+def test_only_a_counter_under_an_expired_part_leaves_no_trace(writes, may_stay):
+    steps = [call("page", "old"), on_items("touch", SHORT_S), wait, *writes, wait, peek_page]
+    assert (["old"] in allowed(*steps)) == may_stay
 
 
 @pytest.mark.parametrize(
