@@ -98,7 +98,8 @@ class Django:
 
     def delete_pattern(self, pattern):
         self._world.state.just_written |= {*self._world.keys}  # it may also delete keys that have just expired
-        return self.delete_many(self._matching(pattern))
+        # In any order, a page may go after its item, and then need not count.
+        return self.delete_many(sorted(self._matching(pattern)))
 
     def _left(self, key, per_second: int):
         if not (entry := self._cache._present(key)):
