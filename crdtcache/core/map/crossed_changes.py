@@ -5,8 +5,8 @@
     10 ms   `b` changes the row again. Its clock is 30 ms slow, so it deletes the key at 80
     50 ms   that delete reaches `a`, and loses, although the load has not seen it
 
-Two changes of a key have crossed if the one with the earlier stamp arrives last. Stamps cannot tell which was made
-last. So the replica ends the loads that its processes have begun between the two arrivals, and orders new ones later.
+Two changes of a key have crossed unless the one that arrives last has the later stamp. Stamps cannot tell which was
+made last. So the replica ends the loads that its processes have begun between the arrivals, and orders new ones later.
 
 Decision: it ends only the version that it stores. Refused: a new delete, which would also beat the sets and locks that
 are on their way. Refused: a short life for each result that follows a change, which doubles the loads of a hot key.

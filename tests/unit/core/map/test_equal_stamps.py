@@ -1,0 +1,52 @@
+"""Two hosts may give two changes of a key the same stamp. Those have crossed too. Rule: "crossed changes" (A6)."""
+
+import pytest
+
+from crdtcache.core.order import stamp_at
+from crdtcache.node import assembly_of
+from tests.memory import MemoryCluster
+
+ENDINGS = {
+    "delete": lambda node: node.delete("price"),
+    "tag": lambda node: node.invalidate_tags("prices"),
+}
+
+
+def map_of(node):
+    return assembly_of(node).roles.replica.map
+
+
+@pytest.mark.parametrize("end", ENDINGS.values(), ids=ENDINGS)
+@pytest.mark.parametrize("is_running", [False, True], ids=["stored", "running"])
+@pytest.mark.parametrize("loader_wins", [False, True])
+def test_a_load_between_two_invalidations_with_one_stamp_does_not_last(end, is_running, loader_wins):
+    def change_elsewhere():
+        row[0] = "second"
+        end(other)
+        cluster.advance(0.3)
+
+    def query():
+        found = row[0]
+        if is_running:
+            change_elsewhere()
+        return found
+
+    def price(node, source):
+        return node.get_or_set("price", source, tags=["prices"], single_flight=False)
+
+    row = ["first"]
+    with MemoryCluster(2) as cluster:
+        loader, other = sorted(cluster, key=lambda node: map_of(node).origin, reverse=loader_wins)
+        for node in cluster:
+            node.get_or_set("other", int)
+        cluster.latency(0.15)
+        cluster.advance(2)
+        ahead = stamp_at(cluster.clock.reading().wall_ms + 300)
+        for node in cluster:  # as after a write of a host with a fast clock, both now count on from the same stamp
+            map_of(node).clock.accept(ahead)
+        end(loader)
+        assert price(loader, query) == "first"
+        if not is_running:
+            change_elsewhere()
+        assert cluster.converged()
+        assert [price(node, lambda: row[0]) for node in cluster] == ["second", "second"]
