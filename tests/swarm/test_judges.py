@@ -150,6 +150,21 @@ def test_a_worker_at_a_neighbour_shows_the_writes_that_it_resends(killed_at, mus
     assert bool(broken(calls, *troubles, one_copy_per_host="process", disk=True)) == must_stay
 
 
+@pytest.mark.parametrize(
+    ("value", "small_at", "read_at", "way", "may_miss"),
+    [
+        (b"large", 5, 5.02, "plain", True),
+        (b"large", 5, 5.02, "one", False),
+        (b"large", 4, 5.02, "plain", False),
+        (b"large", 5, 9, "plain", False),
+        ("short", 5, 5.02, "plain", False),
+    ],
+)
+def test_only_a_plain_read_may_miss_while_a_large_value_overwrites_another(value, small_at, read_at, way, may_miss):
+    calls = [PUT, call(small_at, 1, "put", "small", None), call(5, 1, "put", value, None), call(read_at, 2, "get", way)]
+    assert broken(calls) == ([] if may_miss else ["a value in use stays"])
+
+
 def test_a_full_cache_may_lose_a_value_only_if_it_was_not_used_since_it_filled():
     calls = [PUT, call(2, 1, "crawl", 150), call(20, 2, "get", "one")]
     assert not broken(calls, maxsize=150)

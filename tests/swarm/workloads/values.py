@@ -55,6 +55,8 @@ def checks(calls, promises):
         if not seen or promises.may_have_dropped_a_folder(read):
             continue
         winners = [put for put in puts if not any(promises.is_later(other, put) for other in seen)]
+        if read.args[1].startswith("plain") and any(_hides_the_former_value(put, puts, read) for put in puts):
+            continue
         if all(_must_be_there(put, read, own, promises, keeping) for put in winners):
             yield Check("a value in use stays", read.result is not None, (*winners, read), keeping.is_full(read))
 
@@ -116,6 +118,14 @@ def _follows_in_its_process(read, other, promises):
 def _leaves(write, put):
     """Django's clear removes only the keys of Django."""
     return write.name == "clear" and write.entry_point == "django" and not put.entry_point.endswith("django")
+
+
+def _hides_the_former_value(put, puts, read):
+    """Whether `put` is a large value that is on its way, and has met another write (docs/regions.md)."""
+    is_on_its_way = isinstance(put.args[1], bytes) and read.began < put.ended + SPREAD_S
+    return is_on_its_way and any(
+        each.began <= put.ended and put.began <= each.ended for each in puts if each is not put
+    )
 
 
 def _must_be_there(put, read, own, promises, keeping):
