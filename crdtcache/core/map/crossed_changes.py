@@ -72,9 +72,9 @@ def _overlaps(name: str | None, key: Key | None) -> bool:
     return f"{name}:".startswith(f"{other}:") or f"{other}:".startswith(f"{name}:")
 
 
-def is_change(as_of: int, stamp: int) -> bool:
-    """Whether a write says that the source has changed, as a set, a delete and a write-through (A3) do."""
-    return as_of == stamp or not (as_of % STEP or stamp % STEP == REPEATED)
+def is_change(as_of: int, stamp: int, load_ms: int) -> bool:
+    """Whether a write says that the source has changed, as a set, a delete or a write-through (A3) but no `add`."""
+    return as_of == stamp or not (as_of % STEP or stamp % STEP == REPEATED or stamp - as_of >= load_ms << COUNTER_BITS)
 
 
 def may_be_followed(key: Key, stored: Entry | None) -> bool:

@@ -2,6 +2,7 @@
 
 import pytest
 
+from crdtcache.core.map.deltas import apply_delta, make_delta
 from crdtcache.core.order import stamp_at
 from crdtcache.node import assembly_of
 from tests.memory import MemoryCluster
@@ -50,3 +51,39 @@ def test_a_load_between_two_invalidations_with_one_stamp_does_not_last(end, is_r
             change_elsewhere()
         assert cluster.converged()
         assert [price(node, lambda: row[0]) for node in cluster] == ["second", "second"]
+
+
+@pytest.mark.parametrize("apart_s", [0, 0.005])
+@pytest.mark.parametrize("regions", [["eu", "us"], ["eu", "us", "ap"]])
+def test_one_of_the_plain_adds_of_several_regions_stays(regions, apart_s):
+    with MemoryCluster(len(regions), regions=regions) as cluster:
+        for node in cluster:
+            node.get_or_set("other", int)
+        cluster.latency(0.15)
+        cluster.advance(70)  # an `add` is dated back by a minute, which must be after the start
+        with cluster.clock.exact():
+            for node in cluster:
+                assert node.add("code", node.region)
+                cluster.advance(apart_s)
+        assert cluster.converged()
+        [winner] = {node.get("code") for node in cluster}
+        assert winner in regions
+
+
+def test_a_delete_that_comes_a_second_time_does_not_cross_itself():
+    with MemoryCluster(2, regions=["eu", "us"]) as cluster:
+        here, there = cluster
+        sender = map_of(there)
+        for node in cluster:
+            node.get_or_set("other", int)
+        cluster.advance(70)
+        before = there.set("other", 1).stamp
+        there.delete("code")
+        cluster.advance(0.3)
+        cluster.latency(0.3)
+        there.get_or_set("code", lambda: "loaded", single_flight=False)
+        cluster.advance(0.005)
+        assert here.add("code", "added")
+        apply_delta(map_of(here), make_delta(sender, sender.origin, before, 60_000), cluster.clock.reading(), None)
+        assert cluster.converged()
+        assert [node.get("code") for node in cluster] == ["added", "added"]
