@@ -165,6 +165,12 @@ def test_only_a_plain_read_may_miss_while_a_large_value_overwrites_another(value
     assert broken(calls) == ([] if may_miss else ["a value in use stays"])
 
 
+@pytest.mark.parametrize(("host", "hits"), [(1, []), (2, [call(5.02, 2, "get", "plain", result=b"large")])])
+def test_a_process_that_has_had_the_large_value_may_not_miss(host, hits):
+    writes = [PUT, call(5, 1, "put", "small", None), call(5, 1, "put", b"large", None)]
+    assert broken([*writes, *hits, call(5.04, host, "get", "plain")]) == ["a value in use stays"]
+
+
 def test_a_full_cache_may_lose_a_value_only_if_it_was_not_used_since_it_filled():
     calls = [PUT, call(2, 1, "crawl", 150), call(20, 2, "get", "one")]
     assert not broken(calls, maxsize=150)

@@ -55,7 +55,7 @@ def checks(calls, promises):
         if not seen or promises.may_have_dropped_a_folder(read):
             continue
         winners = [put for put in puts if not any(promises.is_later(other, put) for other in seen)]
-        if read.args[1].startswith("plain") and any(_hides_the_former_value(put, puts, read) for put in puts):
+        if read.args[1].startswith("plain") and any(_hides_the_former_value(put, own, read) for put in puts):
             continue
         if all(_must_be_there(put, read, own, promises, keeping) for put in winners):
             yield Check("a value in use stays", read.result is not None, (*winners, read), keeping.is_full(read))
@@ -120,12 +120,13 @@ def _leaves(write, put):
     return write.name == "clear" and write.entry_point == "django" and not put.entry_point.endswith("django")
 
 
-def _hides_the_former_value(put, puts, read):
-    """Whether `put` is a large value that is on its way, and has met another write (docs/regions.md)."""
-    is_on_its_way = isinstance(put.args[1], bytes) and read.began < put.ended + SPREAD_S
-    return is_on_its_way and any(
-        each.began <= put.ended and put.began <= each.ended for each in puts if each is not put
-    )
+def _hides_the_former_value(put, own, read):
+    """Whether `put` is a large value that is on its way to `read`, and has met another write (docs/regions.md)."""
+    hits = [hit for hit in answered(own, "get") if hit.result == put.args[1] and hit.ended <= read.began]
+    has_come = read.process in [call.process for call in (put, *hits)]
+    is_large = isinstance(put.args[1], bytes)  # the plans write all other values as text
+    rivals = [each for each in named(own, "put") if each.began <= put.ended and put.began <= each.ended]
+    return is_large and not has_come and read.began < put.ended + SPREAD_S and len(rivals) > 1
 
 
 def _must_be_there(put, read, own, promises, keeping):
