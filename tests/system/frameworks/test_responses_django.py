@@ -91,6 +91,7 @@ SITE = """
 
     def check(view):
         url = routed(view)
+        ada.get(url)  # it may be slow, and a request that creates a tag over `max_drift` after its start stores no page
         names["ada"] = "Ada"
         name_of.invalidate("ada")
         assert [shown(ada, url), shown(ada, url)] == [("Ada of acme", 1), ("Ada of acme", 0)], (view, warnings)
