@@ -265,6 +265,11 @@ def test_the_delete_of_an_adapter_waits_as_far_as_its_option_says(wait_for, rule
     assert broken([PUT, delete, read], regions=("eu", "us"), wait_for=wait_for) == rules
 
 
+def test_a_lock_that_a_neighbour_has_granted_after_a_stall_is_renewed_there():
+    holder = call(5, 1, "hold", 2.5, True, 0, 3, result=Held(5, 8, True), takes=3)
+    assert not broken([holder], Trouble("stall", "eu-1", 1, 9, process="replica"), one_copy_per_host="process")
+
+
 @pytest.mark.parametrize(("stalled_at", "rules"), [(2, ["a lock expires"]), (3, [])])
 def test_a_lock_is_not_renewed_while_its_replica_stands_still(stalled_at, rules):
     holder = call(1, 1, "hold", 2.5, True, 0, 4, result=Held(1, 5, True), takes=4)

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from tests.swarm.clients import AT_THE_END
 from tests.swarm.history import Check, answered, named
-from tests.swarm.promises import SPREAD_S
+from tests.swarm.promises import LEASE_S, SPREAD_S
 
 
 def requests(clients):
@@ -62,7 +62,9 @@ def _last_renewal(call, promises):
     for stall in promises.of_process(call, held.left, held.left):
         is_lasting = (stall.kind, stall.process) == ("stall", "replica") and stall.ended >= held.left
         # Beside another fault, the stalled process may have been replaced.
-        if is_lasting and promises.of_process(call, stall.began, held.left) == [stall]:
+        is_alone = promises.of_process(call, stall.began, held.left) == [stall]
+        is_of_a_neighbour = held.entered > stall.began + LEASE_S  # it has granted the lock, and gets the renewals
+        if is_lasting and is_alone and not is_of_a_neighbour:
             return max(held.entered, stall.began)
     return held.left
 
