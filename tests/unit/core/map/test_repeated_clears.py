@@ -21,7 +21,7 @@ def test_a_clear_of_a_follower_ends_a_later_tag_only_if_it_is_new(is_known, expe
 
     with MemoryCluster(2) as cluster:
         former_upstream, upstream = cluster
-        upstream.get_or_set("other", int)
+        upstream.get_or_set("other", int)  # only a replica that loads looks for crossings
         cluster.advance(2)
         clear = Record(FOLLOWER, 0, stamp_at(cluster.clock.reading().wall_ms), None, None)
         if is_known:
@@ -30,6 +30,8 @@ def test_a_clear_of_a_follower_ends_a_later_tag_only_if_it_is_new(is_known, expe
         upstream.set("name", "Grace", tags=["team"])
         upstream.invalidate_tags("team")
         upstream.set("name", "Ada", tags=["team"])
+        upstream.set("untagged", "kept")
         hand_over_clear(upstream)
         assert cluster.converged()
         assert [node.get("name") for node in cluster] == [expected, expected]
+        assert [node.get("untagged") for node in cluster] == ["kept", "kept"]
