@@ -107,6 +107,7 @@ def hunt(name: str, *, first: int = 0, seeds: int = 300, small: bool = False, ju
 import_module("sim.bugs.rules")
 import_module("sim.bugs.adoption")
 import_module("sim.bugs.counting")
+import_module("sim.bugs.crossings")
 import_module("sim.bugs.disks")
 import_module("sim.bugs.found")
 import_module("sim.bugs.membership")

@@ -14,6 +14,8 @@ SEEDS = 20
 
 #: A scenario and a seed that find each bug. If the protocol changes, one of the next seeds may find it instead.
 FOUND_IN = {
+    "a6-change-crosses-itself": ("kitchen-sink", 10),
+    "a6-crossing-at-any-distance": ("kitchen-sink", 1),
     "accusation-not-answered": ("who-is-alive", 0),
     "accused-not-told": ("who-is-alive", 0),
     "announced-now-not-issued": ("write-at-an-announced-row", 0),
