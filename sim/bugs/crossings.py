@@ -1,6 +1,6 @@
 """Planted bugs that end a result although no changes have crossed (A6). Each costs misses, and I10 finds it."""
 
-from crdtcache.core.clock import Reading
+from crdtcache.core.clock import STEP, Reading
 from crdtcache.core.entry import Entry, Key
 from crdtcache.core.map.crossed_changes import Crossings
 from crdtcache.core.map.lwwmap import LWWMap
@@ -11,8 +11,8 @@ from sim.bugs import Patch, bug
 def a6_crossing_at_any_distance() -> list[Patch]:
     """A6: a change crosses each later one, also if that is more than `max_drift` later."""
 
-    def broken(self: Crossings, change: int, known: int) -> bool:  # noqa: ARG001
-        return change < known
+    def broken(self: Crossings, change: int, known: int) -> bool:
+        return change | (STEP - 1) < known and change + self._drift > self.joined
 
     return [Patch(Crossings, "is_crossing", broken)]
 

@@ -34,7 +34,7 @@ class Write:
     process: int
     at: int  # true time, ns
     seen: Version | None
-    frontier: dict[int, int] = field(default_factory=dict)  # of deletes only
+    frontier: dict[int, int] = field(default_factory=dict)  # of deletes, loads and claims
     expiries: list[tuple[int, int, int]] = field(default_factory=list)  # (touch stamp, toucher, expires Unix ms)
     as_of: int = 0  # of a load; 0 for a plain write
     began: int = 0  # true time when the load began, ns; `at` for a plain write

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from sim.bugs import BUGS, planted
+from sim.bugs import BUGS, hunt, planted
 from sim.checks.confirmed import LoggedOut, OneHolder
 from sim.checks.upkeep import FewPulls
 from sim.engine.runs import run
@@ -77,6 +77,12 @@ def test_a_check_finds_the_fault_for_which_it_was_written(bug, check):
     with planted(bug):
         violations = (run(plan, [check], until_ms=plan.calm_ms).violation for plan in plans)
         assert next(filter(None, violations)).invariant == check.name
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("bug", ["a6-change-crosses-itself", "a6-crossing-at-any-distance"])
+def test_the_check_of_expiry_finds_a_result_that_ends_without_a_crossing(bug):
+    assert hunt(bug, first=FOUND_IN[bug][1], seeds=SEEDS).invariant == "I10"
 
 
 def test_each_planted_bug_is_named_by_a_test():
