@@ -1,7 +1,11 @@
 """A cut also stalls the database's replica, so the results that `source_lag` covers end soon after the heal."""
 
-import pytest
+from itertools import count
 
+import pytest
+import trio
+
+from crdtcache.loading.lag_after_cuts import LagAfterCuts
 from tests.memory import MemoryCluster
 
 
@@ -17,6 +21,11 @@ def namespace(cache, read):
 def nested(cache, read):
     ticket = function(cache, read)
     return cache.cached(ttl="1h", key="page")(lambda: ticket())  # noqa: PLW0108
+
+
+def async_namespace(cache, read):
+    tickets = cache.namespace("ticket", ttl="1h", source_lag="2s")
+    return lambda: trio.run(tickets.afetch, "7") or trio.run(tickets.aget_or_set, "7", lambda: read(cache))
 
 
 def wait(cluster, seconds):
@@ -53,6 +62,31 @@ def test_a_result_from_a_stalled_replica_ends_once_that_has_caught_up(reader, ca
         queries.clear()
         wait(cluster, 60)
         assert (in_eu(), in_us(), queries) == ("closed", "closed", [])
+
+
+@pytest.mark.parametrize("reader", [function, namespace, nested, async_namespace])
+@pytest.mark.parametrize("arrives_at_check", range(5))
+def test_a_new_result_that_arrives_amid_a_lookup_does_not_revive_the_ended_one(reader, arrives_at_check, monkeypatch):
+    rows, checks, of_value_ms = ["open"], count(), LagAfterCuts.of_value_ms
+
+    def after_an_arrival(*arguments):
+        if next(checks) == arrives_at_check:
+            cluster.advance("100ms")
+        return of_value_ms(*arguments)
+
+    with MemoryCluster(2, regions=["eu", "us"]) as cluster:
+        in_eu, in_us = (reader(cache, lambda _: rows[-1]) for cache in cluster)
+        cluster.cut("eu", "us")
+        wait(cluster, 15)
+        assert in_us() == "open"
+        cluster.heal()
+        assert cluster.converged()
+        wait(cluster, 40)
+        rows.append("closed")
+        cluster.latency("80ms")
+        assert in_eu() == "closed"
+        monkeypatch.setattr(LagAfterCuts, "of_value_ms", after_an_arrival)
+        assert in_us() == "closed"
 
 
 def test_a_cut_ends_neither_earlier_results_nor_what_was_set():
