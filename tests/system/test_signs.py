@@ -21,7 +21,8 @@ def test_a_host_warns_if_its_dns_name_stands_for_it_alone(monkeypatch, caplog):
         eventually(lambda: "peers= names only this node" in caplog.text)
 
 
-def test_a_url_without_hosts_has_no_condition():
+def test_a_url_without_hosts_has_no_condition(monkeypatch):
+    monkeypatch.setattr("crdtcache.config.addresses._OWN_PORTS", [free_port()])  # other tests use the real ones
     with crdtcache.connect(f"crdtcache:///signs{free_port()}") as cache:
         eventually(lambda: assembly_of(cache).lifecycle.driver.names_only_itself)
         assert cache.status()["conditions"] == []

@@ -110,6 +110,7 @@ def test_a_second_replica_with_a_private_tmpdir(monkeypatch, tmp_path, is_named)
 
 def test_a_development_server_may_start_after_another_process_of_its_project(monkeypatch):
     monkeypatch.setattr(TIMEOUTS, "overlap_s", 0)
+    monkeypatch.setattr("crdtcache.config.addresses._OWN_PORTS", [free_port()])  # other tests use the real ones
     monkeypatch.setenv("CRDTCACHE_URL", f"crdtcache:///shop{secrets.token_hex(4)}")
     with Node.from_env() as shell, Node.from_env(one_copy_per_host=True) as server:
         assert server.wait_ready(60, min_peers=1)
