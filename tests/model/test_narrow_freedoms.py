@@ -5,15 +5,15 @@ import pytest
 from crdtcache import MISSING
 from tests.model.application import Application, Design, Source
 from tests.model.reference.functions import Node
-from tests.model.reference.world import World
+from tests.model.reference.world import Slot, World
 
 SHORT_S, SLIDING_S = 60, 5_400
 
 
-def allowed(*steps, is_sliding=False) -> list:
+def allowed(*steps, is_sliding=False, **options) -> list:
     """All results that the model allows for the last of `steps`. Each step gets the application and the world."""
     world = World(0.0, ["item:a", "page:a"], [])
-    design = Design("item", "page", {"ttl": SLIDING_S}, [], has_loader=False, is_sliding=is_sliding)
+    design = Design("item", "page", {"ttl": SLIDING_S, **options}, [], has_loader=False, is_sliding=is_sliding)
     application = Application(Node(world, "first", "eu"), design)
     outcomes = [(None, world.state)]
     for step in steps:
@@ -107,3 +107,20 @@ def test_only_an_added_value_may_slide_or_not(writes, ttls):
 )
 def test_a_function_serves_only_a_loaded_value_from_before_a_restart(before, results):
     assert allowed(*before, call("item", "result")) == results
+
+
+def lose_to_a_refusal(application, world):
+    world.pass_time(SLIDING_S)
+    with pytest.raises(PermissionError):
+        call("item", PermissionError)(application, world)
+
+
+def ttl_of_page(application, world):
+    return world.state.entries[Slot("page:a")].expires - world.state.now
+
+
+@pytest.mark.parametrize("plain", [[], [on_items("set", "plain", ttl=None)]])
+@pytest.mark.parametrize(("after", "ttl"), [([], SHORT_S), ([wait], SLIDING_S)])
+def test_a_refusal_begins_a_lag_also_beside_a_plain_value(plain, after, ttl):
+    steps = [*plain, wait, call("item", "old"), lose_to_a_refusal, *after, call("page", "new"), ttl_of_page]
+    assert allowed(*steps, stale_ttl=SLIDING_S, source_lag=SHORT_S) == [ttl]

@@ -114,3 +114,28 @@ def test_a_count_that_is_loaded_again_replaces_its_increments(lag):
     assert (likes.refresh(), likes()) == (120, 120)
     clock.tick("10m")
     assert likes() == 120
+
+
+@pytest.mark.parametrize("is_beside_a_value", [False, True])
+def test_a_refusal_that_removes_a_result_begins_a_lag(cache, clock, is_beside_a_value):
+    """A database replica that answers right after the refusal may not know of the revocation yet."""
+    answers = iter([10, None, 20, 30])
+
+    @cache.cached(key="price", ttl=60, stale_ttl=600, source_lag=5)
+    def price():
+        if (answer := next(answers)) is None:
+            raise PermissionError
+        return answer
+
+    page = cache.cached(key="page", ttl="1h")(lambda: [price()])
+    if is_beside_a_value:
+        cache["price"] = "plain"
+    clock.tick(100)
+    assert price() == 10
+    clock.tick(100)
+    with pytest.raises(PermissionError):
+        price()
+    clock.tick(2)
+    assert (price(), page(), cache.ttl("page")) == (20, [20], 3)
+    clock.tick(3)
+    assert (price(), page(), cache.ttl("page")) == (30, [30], 60)
