@@ -153,6 +153,22 @@ def test_a_value_that_is_put_in_place_of_a_result_does_not_outlive_its_new_tag(c
     assert page() == "loaded"
 
 
+@pytest.mark.parametrize("tenant", [None, lambda: "acme"])
+@pytest.mark.parametrize(("name", "tag"), [("long" * 300, "rows"), ("ada", "long" * 300)], ids=["key", "tag"])
+def test_a_put_with_a_long_key_or_tag_does_not_pass_for_a_run_that_adds_tags(tenant, name, tag):
+    cache = Node(tenant=tenant)
+    row = cache.cached(key="row:{name}", tags=[tag])(lambda name: "loaded")
+    save = cache.writes("row:{name}")(lambda name: "saved")
+    row(name)
+    for value in "first", "second":
+        assert row.put(value, name) is not None
+        assert row(name) == value
+    save(name)
+    assert row(name) == "saved"
+    cache.invalidate_tags(tag)
+    assert row(name) == "loaded"
+
+
 def test_tags_stay_with_their_run_and_a_part_of_another_node_keeps_the_result_out(cache):
     other = Node()
     price = WAYS["cached"](other)
