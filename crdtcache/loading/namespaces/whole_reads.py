@@ -5,7 +5,6 @@ what is in memory now. Here the node must have joined its cluster, and any evict
 iteration and `Namespace.mirror`, which keeps a local copy of a namespace.
 """
 
-import logging
 from collections.abc import Iterable, Iterator
 from functools import partial
 from itertools import batched, repeat
@@ -20,12 +19,11 @@ from crdtcache.config.times_and_sizes import MISSING
 from crdtcache.core.entry import GHOST, LIVE, STATE, VALUE, Entry, Key, Packed, is_pinned, is_tagged
 from crdtcache.core.wire import replica_calls
 from crdtcache.errors import EncodeError, NoAnswer
+from crdtcache.logger import log
 from crdtcache.process.event_loops import event_loop
 from crdtcache.process.steps import block
 from crdtcache.telemetry.redaction import first_part
 from crdtcache.timeouts import TIMEOUTS
-
-log = logging.getLogger("crdtcache")
 
 FETCHED_TOGETHER: Final = 64
 """The number of evicted values that are requested at once."""
