@@ -6,11 +6,12 @@
 from collections.abc import Hashable, ItemsView, Iterator
 from typing import Any, cast
 
+from crdtcache.cache.interfaces.backend import SetOptions
 from crdtcache.cache.pinned_names import Declaration
 from crdtcache.config.times_and_sizes import MISSING, Default, Seconds, milliseconds
 from crdtcache.loading.declarations import PINNED
 from crdtcache.loading.namespaces.mirroring import Mirroring
-from crdtcache.loading.namespaces.namespace import Namespace, SetOptions
+from crdtcache.loading.namespaces.namespace import Namespace
 from crdtcache.loading.namespaces.whole_reads import WholeReads
 
 
