@@ -1,5 +1,6 @@
 """Asks a database driver what no ORM knows: whether a transaction is open, and when a statement is over."""
 
+import gc
 import sys
 import weakref
 from collections import deque
@@ -90,19 +91,18 @@ def oldest_open_query[T](holder: object, cursor: Any, began: T) -> T:
     """Record that a query of `cursor` begins at `began`, and return the start of the snapshot that it reads.
 
     That is usually `began`. But SQLite keeps one snapshot for a connection while any of its queries has rows left, so
-    there it is the start of the oldest open query. `holder` stands for the connection, and keeps the records.
+    there a new query reads the same snapshot as the open ones, even if the query that took it has finished. `holder`
+    stands for the connection, and keeps the records.
     """
     if not _is_of_sqlite(cursor):
         return began
     queries = [each for each in getattr(holder, _OPEN_QUERIES, ()) if each[0]() is not cursor and _is_open(each[0]())]
-    queries.append((weakref.ref(cursor), began))
-    setattr(holder, _OPEN_QUERIES, queries)
-    oldest: T = queries[0][1]
+    oldest: T = queries[0][1] if queries else began
+    setattr(holder, _OPEN_QUERIES, [*queries, (weakref.ref(cursor), oldest)])
     return oldest
 
 
 def _is_open(cursor: Any) -> bool:
-    try:
-        return cursor is not None and cursor.description is not None and cursor.fetchmany(0) == []
-    except sys.modules["sqlite3"].ProgrammingError:  # it is closed
-        return False
+    """Whether a `cursor` of SQLite has rows left. No method tells that, but it holds its statement only until then."""
+    has_statement = any(type(each).__name__ == "Statement" for each in gc.get_referents(cursor))
+    return has_statement and cursor.description is not None

@@ -8,16 +8,19 @@ import enum
 import inspect
 import multiprocessing.spawn
 import signal
+import sqlite3
 import subprocess
 import sys
 import threading
 import warnings
+from contextlib import closing
 from typing import Annotated, Generic, TypeVar
 
 import pytest
 
 from crdtcache.loading.refresh.caller_state import _OF_THE_REQUEST, variables
 from crdtcache.loading.routes.find_view import layers_of
+from crdtcache.loading.transactions.drivers import _is_open
 from crdtcache.process import checkpoints
 from crdtcache.values.attributes import derived_attributes
 from tests.extras import needed
@@ -285,6 +288,12 @@ def test_attrs_caches_a_hash():
 
 def test_dateutil_knows_the_file_of_a_zone():
     assert needed("dateutil.tz").gettz("Europe/Berlin")._filename.endswith("Europe/Berlin")
+
+
+def test_a_cursor_of_sqlite_holds_its_statement_while_it_has_rows_left():
+    with closing(sqlite3.connect(":memory:")) as database:
+        cursor = database.execute("SELECT 1 UNION SELECT 2")
+        assert [_is_open(cursor) for _ in cursor] == [True, False]
 
 
 def test_cpython(tmp_path, monkeypatch):

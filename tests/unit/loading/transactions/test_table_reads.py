@@ -12,6 +12,7 @@ from crdtcache.cache.tags import PREFIX, VOID
 from crdtcache.context_variables import assigned
 from crdtcache.loading.runs import running
 from crdtcache.loading.transactions.table_reads import DefaultRun, last_query, note_object, note_query, note_reload
+from crdtcache.loading.transactions.table_writes import report_change
 from crdtcache.loading.transactions.tables import TABLE
 from crdtcache.process import request_scope
 from crdtcache.values.registry import is_result
@@ -57,6 +58,33 @@ def test_an_unfinished_query_of_sqlite_makes_later_rows_as_old_as_its_own(cache,
             del first
         cache.get_or_set("price", lambda: note_query(host.tables, READ, None, host, database.cursor()))
     assert ("price" in cache) is not is_open
+
+
+@pytest.mark.parametrize("finish", [sqlite3.Cursor.close, sqlite3.Cursor.fetchall])
+def test_the_snapshot_of_sqlite_lasts_while_its_queries_overlap(cache, host, clock, tmp_path, finish):
+    def query(sql):
+        cursor = reader.cursor()
+        note_query(host.tables, sql, None, host, cursor)
+        return cursor.execute(sql)
+
+    def price():
+        return cache.get_or_set("price", lambda: query("SELECT max(price) FROM item").fetchone()[0])
+
+    connect = partial(sqlite3.connect, tmp_path / "shop.db", autocommit=True)
+    with closing(connect()) as reader, closing(connect()) as writer:
+        writer.executescript(
+            "PRAGMA synchronous = OFF; PRAGMA journal_mode = WAL; "
+            "CREATE TABLE item (price); INSERT INTO item VALUES (1), (1)"
+        )
+        first = query("SELECT price FROM item")
+        writer.execute("UPDATE item SET price = 2")
+        changed_since_a_load(host, clock)
+        second = query("SELECT price FROM item")
+        first.close()
+        del first
+        assert (price(), "price" in cache) == (1, False)
+        finish(second)
+        assert (price(), "price" in cache) == (2, True)
 
 
 @pytest.mark.parametrize(
@@ -191,3 +219,78 @@ def test_a_row_behind_a_lazy_object_of_django_counts_as_read(cache, host):
     assert "name" in cache
     host.write()
     assert "name" not in cache
+
+
+def test_a_query_concerns_no_cache_that_does_not_exist_at_present(cache, host):
+    gone = Host(cache)
+    gone.loads = None
+    host.tables.append(gone)
+    cache.get_or_set("price", host.read)
+    report_change(gone, ["item"])
+    assert "price" in cache
+    host.write()
+    assert "price" not in cache
+
+
+def test_the_save_of_another_row_during_a_run_does_not_concern_its_result(cache, host, clock):
+    def price():
+        host.read()
+        clock.tick(1)
+        elsewhere(host.save, 2, 2)
+
+    cache.get_or_set("price", price, tags=["shop:1"])
+    assert "price" in cache
+
+
+def test_a_result_depends_only_on_the_rows_that_its_part_depends_on(cache, host):
+    cache.get_or_set("outer", lambda: cache.get_or_set("inner", host.read, tags=["shop:1"]))
+    host.save(2, 2)
+    assert "outer" in cache
+    host.save(1, 1)
+    assert "outer" not in cache
+
+
+def test_the_first_result_of_a_table_is_stored_although_its_rows_have_many_ages(cache, host, clock):
+    ages = []
+    for _ in range(30):
+        ages.append(host.tables.moments())
+        clock.tick(1)
+    cache.get_or_set("sum", lambda: [note_object(host.tables, key, ["item"], age) for key, age in enumerate(ages)])
+    assert "sum" in cache
+
+
+@pytest.mark.parametrize(("table", "is_page"), [("item", True), ("log", False)])
+def test_a_row_of_unknown_age_does_not_concern_a_page_or_an_ignored_table(cache, table, is_page):
+    host = Host(cache, ignored=[("log", "")])
+
+    def view():
+        running()[-1].is_page = is_page
+        host.read()
+        note_object(host.tables, 7, [table], {})
+
+    cache.get_or_set("home", view)
+    assert "home" in cache
+
+
+def test_only_the_tables_that_have_changed_are_blamed_for_a_run_and_only_once(cache, host):
+    price = cache.cached(key="price", tags=["team"])(lambda: host.read("SELECT 1 FROM item, shop"))
+    price()
+    host.write()
+    cache.invalidate_tags("team")
+    price()
+    assert [row for row in host.loads.usage.tables.report() if row[1] == "results"] == [["item", "results", "", 1]]
+
+
+def test_a_default_inherits_nothing_from_another_cache(cache, host):
+    other = type(cache)(listen=None)
+    other.get_or_set("inner", Host(other).read)
+    default = default_of(host, partial(other.get, "inner"))
+    default.block()
+    assert default.tag_versions() == ()
+
+
+def test_a_default_takes_no_tags_from_a_value_without_a_table(cache, host):
+    cache.set("inner", 1, tags=["team"])
+    default = default_of(host, lambda: (host.read(), cache.get("inner")))
+    default.block()
+    assert PREFIX + "team" not in [key for key, _, _ in default.tag_versions()]
