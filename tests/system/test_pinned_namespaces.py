@@ -255,6 +255,7 @@ def test_workers_of_one_host_have_mirrors(start, kind):
         assert table == dict(routes_of(second).items())
 
 
+@pytest.mark.quick
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
 def test_a_forked_child_cannot_read_the_mirror_of_its_parent():
     routes = routes_of(Node())

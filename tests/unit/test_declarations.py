@@ -12,6 +12,7 @@ from crdtcache.loading.keys.releases import as_variant
 from crdtcache.loading.keys.variants import Variants, tag_of_variants
 from crdtcache.node import assembly_of
 from crdtcache.testing import FakeClock
+from tests.memory import MemoryCluster
 
 HOUR_S = 3_600
 
@@ -216,3 +217,25 @@ def test_which_deletes_reach_variants(templates, has_tenants, key, has_variants)
     for template in templates:
         variants.add(template)
     assert (variants.tag_of_removal(key, has_tenants=has_tenants) is not None) is has_variants
+
+
+def test_a_running_node_publishes_a_declaration_at_once():
+    with MemoryCluster(1) as cluster, cluster.clock.exact():
+        cluster[0].namespace("route", pin=True)
+        assert names_in(assembly_of(cluster[0]).state.backend.declarations) == ["route"]
+
+
+# Only for a rolling upgrade with 0.15.0
+def test_a_worker_whose_replica_sends_no_list_writes_none(app, monkeypatch):
+    app.namespace("route", pin=True)
+    with monkeypatch.context() as patch:
+        patch.setattr(type(assembly_of(app).state.backend), "declarations", None)
+        review(app)
+    assert assembly_of(app).state.backend.declarations == ""
+
+
+def test_a_process_with_ever_new_templates_keeps_a_bounded_number(app):
+    declarations = assembly_of(app).loads.declarations
+    for number in range(600):
+        declarations.add(VARIED, f"f{number}:{{}}")
+    assert len(declarations._own) == 512

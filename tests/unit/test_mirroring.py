@@ -3,9 +3,11 @@
 import pytest
 
 from crdtcache import MISSING, NoAnswer, Node, StateError
+from crdtcache.cache.events.event import Event
 from crdtcache.core.entry import GHOST, STATE
 from crdtcache.loading.namespaces import mirroring
 from crdtcache.timeouts import TIMEOUTS
+from tests.memory import MemoryCluster
 
 
 @pytest.fixture
@@ -33,7 +35,7 @@ def test_the_items_contain_only_a_present_key_with_its_value(cache, caplog):
     routes["a"] = "up"
     routes.incr("hits")
     items = routes.items()
-    assert [each in items for each in [("a", "up"), ("a", "down"), ("b", "up")]] == [True, False, False]
+    assert [each in items for each in [("a", "up"), ("a", "down"), ("b", MISSING)]] == [True, False, False]
     assert dict(items) == {"a": "up", "hits": 1}
     assert "without a pin" not in caplog.text
 
@@ -74,6 +76,17 @@ class Steps:
         self.mirror._step()
         self.mirror._feed.apply(self.mirror._take_updates())
         return self.table
+
+    def changed_after(self, seconds):
+        """The keys that one step reports to the loops over `changes()`."""
+        self.at_s += seconds
+        self.mirror._step()
+        return {*self.mirror._take_updates()}
+
+    def lose_events(self):
+        """Tell the mirror that it has missed all changes since its last step."""
+        self.mirror._marked.clear()
+        self.mirror._hear(Event("lost", None))
 
 
 @pytest.fixture
@@ -173,3 +186,95 @@ def test_a_fork_takes_the_table_only_from_an_open_mirror(steps, is_open):
             steps.table["a"]
     else:
         assert steps.table["a"] == "old"
+
+
+def test_a_mirror_compares_all_keys_after_it_has_lost_events(steps):
+    steps.routes.update(deleted=1, kept=1)
+    steps.mirror._open()
+    steps.routes.update(a="new", added=1)
+    del steps.routes["deleted"]
+    steps.lose_events()
+    assert steps.after(0) == {"a": "new", "added": 1, "kept": 1}
+
+
+def test_a_mirror_keeps_a_value_that_was_evicted_after_it_was_read(cache, monkeypatch):
+    cache["route:a"] = "written without a pin"
+    steps = Steps(cache.namespace("route", pin=True), monkeypatch)
+    steps.mirror._open()
+    assert cache.evict("route:a")
+    steps.lose_events()
+    assert (steps.changed_after(0), steps.requested) == (set(), [])
+
+
+def test_a_mirror_has_the_increments_of_all_nodes(monkeypatch):
+    with MemoryCluster(2) as cluster:
+        here, there = (node.namespace("route", pin=True) for node in cluster)
+        steps = Steps(here, monkeypatch)
+        steps.mirror._open()
+        cluster.cut(cluster[0])
+        there.incr("hits", 10)
+        cluster.advance("1s")
+        here.incr("hits")
+        assert steps.after(0) == {"hits": 1}
+        cluster.heal()
+        cluster.advance("10s")
+        assert steps.after(0) == {"hits": 11}
+
+
+def test_a_key_that_has_come_and_gone_between_two_steps_is_no_change(steps):
+    steps.mirror._open()
+    steps.routes["b"] = 1
+    del steps.routes["b"]
+    assert steps.changed_after(0) == set()
+
+
+def test_a_fetch_that_fails_again_is_no_further_change(steps):
+    steps.mirror._open()
+    steps.routes["a"] = "new"
+    steps.away["route:a"] = NoAnswer("nobody has sent it")
+    assert [steps.changed_after(1), steps.changed_after(1)] == [{"a"}, set()]
+    assert steps.requested == ["route:a"] * 2
+
+
+def test_each_evicted_value_is_requested(steps):
+    steps.mirror._open()
+    for key in "bc":
+        steps.routes[key] = steps.away[f"route:{key}"] = "fetched"
+        assert steps.after(0)[key] == "fetched"
+    assert steps.requested == ["route:b", "route:c"]
+
+
+def test_the_retries_of_lost_values_wait_for_the_fetches_that_are_under_way(steps):
+    steps.mirror._open()
+    steps.routes["a"] = "new"
+    steps.away["route:a"] = NoAnswer("nobody has sent it")
+    steps.after(0)
+    steps.routes["b"] = steps.away["route:b"] = "fetched"
+    steps.is_fetching = True
+    steps.after(0)
+    steps.after(0.6)
+    steps.is_fetching = False
+    assert steps.after(0)["b"] == "fetched"
+    assert [*steps.mirror._evicted] == []
+
+
+def test_the_lookup_of_a_key_without_an_entry_is_a_miss_also_during_a_silence(steps):
+    steps.is_silent = True
+    with pytest.raises(KeyError):
+        steps.routes["b"]
+
+
+def test_a_value_whose_tag_is_invalidated_during_a_listing_is_left_out(cache):
+    cache.set("route:a", "written before the declaration", tags=["team"])
+    items = iter(cache.namespace("route", pin=True).items())
+    cache.invalidate_tags("team")
+    assert list(items) == []
+
+
+@pytest.mark.parametrize("remote", [False, True])
+def test_only_an_own_write_makes_a_mirror_wait_for_the_later_changes_of_its_replica(cache, steps, monkeypatch, remote):
+    steps.mirror._open()
+    steps.routes["a"] = "own"
+    steps.mirror._hear(Event("set", "route:a", remote=remote))
+    monkeypatch.setattr(type(cache._state), "rpc", lambda *_: cache.delete("route:a"))
+    assert steps.after(0) == ({"a": "own"} if remote else {})

@@ -54,6 +54,7 @@ def origin(**details):
 
 TAXES = {"taxes/pyproject.toml": ""}
 RECORD = ".lib/t-1.dist-info/RECORD"
+OWN_ORIGIN = {".lib/crdtcache-1.dist-info/direct_url.json": json.dumps({"url": "TOP/cache", "dir_info": {}})}
 CASES = {
     "beside src": ({}, "site/templates/mail.txt", {}, True),
     "deep in a package": (
@@ -69,6 +70,13 @@ CASES = {
     "the whole repository": ({"pyproject.toml": ""}, "job.py", {"path": ["."]}, False),
     "a workspace": ({"../pyproject.toml": ""}, "../common/rates.py", {"variable": ["../common"]}, True),
     "a repository": ({"../.git/HEAD": ""}, "../common/rates.py", {"variable": ["../common"]}, True),
+    "outside the repository": ({}, "../common/rates.py", {"variable": ["../common"]}, False),
+    "a hidden file": ({}, "site/.scratch.py", {}, False),
+    "a folder that cannot be imported": ({}, "site/old-copy/app.py", {}, False),
+    "in the third folder without code": ({}, "site/a/b/c/d.py", {}, True),
+    "in the fourth": ({}, "site/a/b/c/d/e.py", {}, False),
+    "a package with the name of a host's folder": ({}, "site/node_modules/__init__.py", {}, True),
+    "the cache itself": (OWN_ORIGIN, ".lib/crdtcache-1.dist-info/RECORD", {"path": [".lib"]}, False),
     "editable": (TAXES | origin(dir_info={"editable": True}), "taxes/rates.py", {"path": [".lib"]}, True),
     "copied": (origin(dir_info={}), RECORD, {"path": [".lib"]}, True),
     "downloaded": (origin(archive_info={}), RECORD, {"path": [".lib"]}, False),
@@ -116,6 +124,7 @@ def test_the_project_that_applies_the_decorator_counts_unless_it_is_a_notebook(i
     assert release_digest(["shop.app"], "blog.app") == b"".join(sorted([shop, blog]))
     assert release_digest(["shop.app"], "a notebook") == release_digest(["json"], "shop.app") == shop
     assert release_digest(["json"], "a notebook") == OF_THIS_PROCESS
+    assert release_digest(["json"], None) == b""
 
 
 @pytest.mark.parametrize(
@@ -141,3 +150,34 @@ def test_the_module_that_applies_the_decorator_is_the_nearest_caller_outside_the
 
     assert called_from("crdtcache.node", applying_module) == called_from("functools", applying_module) == __name__
     assert called_from("shop.app", applying_module) == "shop.app"
+    assert called_from(None, applying_module) == __name__
+
+
+def test_code_that_was_typed_in_causes_no_warning(load, caplog):
+    assert load("<typed in>") == OF_THIS_PROCESS
+    assert "WARNING" not in caplog.text
+
+
+def test_the_working_directory_does_not_count(install, load, monkeypatch):
+    digests = set()
+    for text in "old", "new":
+        top = install({"site/shop/app.py": "", "jobs/job.py": text})
+        monkeypatch.chdir(top / "jobs")
+        digests.add(load(top / "site/shop/app.py"))
+    assert len(digests) == 1
+
+
+def test_a_project_inside_the_environment_does_not_count(install, load, monkeypatch):
+    digests = set()
+    for text in "old", "new":
+        top = install({"site/shop/app.py": "", "env/tools/job.py": text}, variable=["env/tools"])
+        monkeypatch.setattr(sys, "prefix", str(top / "env"))
+        digests.add(load(top / "site/shop/app.py"))
+    assert len(digests) == 1
+
+
+def test_a_device_among_the_templates_is_not_read(install):
+    plain = install({"mail.txt": ""})
+    with_device = install({"mail.txt": ""})
+    (with_device / "output").symlink_to(os.devnull)
+    assert templates_digest([plain]) == templates_digest([with_device])

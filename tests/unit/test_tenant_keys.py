@@ -2,15 +2,18 @@
 
 import asyncio
 import contextvars
-from enum import StrEnum
+from enum import Enum, StrEnum
 
 import pytest
 
 from crdtcache import ConfigError, KeyTypeError, Node, WouldBlock
 from crdtcache.admin.status import Conflict
+from crdtcache.cache.events.event import Event
 from crdtcache.cache.tenants import ExactTags, Tenants, in_tenant, read_for_tenant, split_tenant, without_tenant
+from crdtcache.core.entry import Packed
 from crdtcache.core.wire.regional import regional_key
 from crdtcache.loading.keys.releases import OWN
+from crdtcache.process import request_scope
 from crdtcache.testing import FakeClock
 from tests.unit.loading.test_fills import elsewhere, request
 
@@ -281,3 +284,56 @@ def test_a_function_neither_serves_nor_replaces_a_loaded_value_of_a_tenant(cache
     assert [item("b"), item("b")] == ["result", "result"]
     assert runs == ["b"]
     assert items.get("b") == "loaded"
+
+
+def test_a_tenant_whose_name_is_a_member_of_an_enum_is_the_tenant_with_that_text(cache):
+    name = Enum("Customer", {"GLOBEX": "globex"}, type=str).GLOBEX
+    with tenant.set(name):
+        assert cache.get("a") == "globex"
+
+
+def test_a_tenant_that_a_def_dependency_has_chosen_in_vain_is_refused(cache):
+    unrelated = contextvars.ContextVar("unrelated", default=None)
+    with request():
+        request_scope.current().variables = ((unrelated, None, 1),)
+        assert cache.get("a") is None
+        request_scope.current().variables = ((tenant, tenant.get(), "globex"),)
+        with pytest.raises(ConfigError, match="make it an `async def`"):
+            cache.get("a")
+
+
+def test_an_event_names_the_tenant_of_its_key_and_none_for_a_shared_one():
+    assert [Event("set", key).tenant for key in ("a", "\x1f#a%20b:a")] == [None, "a b"]
+
+
+def test_a_shared_clear_keeps_the_tagged_values_of_the_tenants(cache):
+    cache.set("a", "acme", tags=["prices"])
+    cache.shared.clear()
+    assert cache.get("a") == "acme"
+
+
+def test_a_lookup_refreshes_the_stale_value_of_a_loader(clock):
+    rows = {"a": "old"}
+    cache = Node(tenant=lambda: "acme", loader=rows.get, ttl=60, clock=clock)
+    assert cache.get_or_set("a", stale_ttl=60) == "old"
+    rows["a"] = "new"
+    clock.tick(61)
+    assert cache["a"] == "new"
+
+
+def test_popitem_does_not_delete_a_value_that_only_this_process_cannot_read(cache):
+    cache._writer.set_stored(ACME + "later", Packed(b"\xff from a later release"), 0, ())
+    with pytest.raises(KeyError, match="empty"):
+        cache.popitem()
+    assert cache._state.table.visible(ACME + "later") is not None
+
+
+def test_a_key_error_about_another_key_stays_as_it_is(cache, monkeypatch):
+    async def apop(*_):
+        return {}["other"]
+
+    monkeypatch.setattr(Node, "pop", lambda *_: {}["other"])
+    monkeypatch.setattr(Node, "apop", apop)
+    for call in cache.pop, lambda key: asyncio.run(cache.apop(key)):
+        with pytest.raises(KeyError, match="other"):
+            call("a")

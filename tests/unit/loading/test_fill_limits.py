@@ -222,8 +222,25 @@ def test_the_short_path_of_a_worker_stores_only_a_key_that_is_unchanged_since_th
 
     with monkeypatch.context() as patch:
         patch.setattr(state, "remote", OfAWorker())
+        writes = state.writes
         loads.fill_order.store_if_calm(Fill(missed, "k", 1, 0))
     assert ("k" in cache) is is_unchanged
+    assert state.writes == writes + is_unchanged
+
+
+@pytest.mark.replica_only("it stands in for a worker's queue")
+@pytest.mark.parametrize(("case", "told"), [("changed before", ["k"]), ("never changed", []), ("refused", [])])
+def test_a_worker_tells_its_replica_when_it_has_missed_a_key_that_had_just_changed(cache, monkeypatch, case, told):
+    state = cache._assembly.state
+    noted = []
+    monkeypatch.setattr(type(state.remote), "note_miss", lambda _, key, _missed: noted.append(key))
+    if case != "never changed":
+        cache.delete("k")
+    if case == "refused":
+        monkeypatch.setattr(type(state.backend), "put_loaded", lambda *_, **__: None)
+    with request():
+        fill(cache, "k", 1)
+    assert noted == told
 
 
 def test_a_delete_beats_a_fill_although_a_counter_has_followed_it(cache, clock):

@@ -8,11 +8,18 @@ import pytest
 
 from crdtcache import ArgumentTypeError
 from crdtcache.loading.transactions.statement_tables import Verb
-from crdtcache.loading.transactions.table_writes import SavedRow, TableChange, changes_by, note_done, writing
+from crdtcache.loading.transactions.table_writes import (
+    SavedRow,
+    TableChange,
+    changes_by,
+    note_done,
+    report_change,
+    writing,
+)
 from crdtcache.loading.transactions.tables import NamedModel, Reference, each_ignored
 from crdtcache.loading.transactions.tag_templates import ModelColumn, TagTemplates
 from tests.unit.loading.test_fills import elsewhere
-from tests.unit.loading.transactions.support import WRITE, begun
+from tests.unit.loading.transactions.support import READ, WRITE, begun
 from tests.unit.loading.transactions.test_tables import COLUMNS, KEYS, Host, Item, _alone, of_shop, readers, repeats  # noqa: F401 - two are fixtures
 
 # ruff: noqa: F811
@@ -95,6 +102,33 @@ def test_each_cache_gets_the_invalidations_of_its_own_declarations(cache):
     assert ("price" in cache, "price" in other) == (True, False)
 
 
+def test_a_cache_does_not_get_the_invalidations_of_another_for_the_same_statement(cache):
+    host = Host(cache, None)
+    second = Host(type(cache)(listen=None), None, references=[Reference("item", "shop", "id", Verb.DELETE)])
+    host.tables.append(second)
+    assert not is_invalidated(cache, host, "DELETE FROM shop", READ)
+
+
+def test_a_query_between_the_definitions_of_two_models_does_not_ask_the_orm_for_its_tables(cache):
+    host = Host(cache)
+    host.describe = lambda _: pytest.fail("the ORM cannot name its tables yet")
+    assert changes_by(host.tables, READ) == ([], [])
+
+
+def test_a_statement_that_changes_only_ignored_tables_is_no_change(cache):
+    assert changes_by(Host(cache, ignored=[("log", "")]).tables, "DELETE FROM log") == ([], [])
+
+
+def test_a_reported_change_is_counted_and_not_repeated_by_a_transaction_that_has_only_read(cache):
+    host = Host(cache)
+    transaction = begun(READ)
+    report_change(host, ["item"])
+    remaining = elsewhere(readers, cache, host)
+    transaction.end(committed=True)
+    assert remaining() == KEYS
+    assert host.loads.usage.tables.report() == [["item", "writes", "", 1]]
+
+
 # ---- rows ------------------------------------------------------------------------------------------------------------
 
 
@@ -115,6 +149,27 @@ def test_an_insert_has_no_old_tags_and_marks_no_move(cache):
     remaining = readers(cache, host)
     host.save(1, 1, loaded=loaded)
     assert remaining() == ["shop:2"]
+
+
+def test_an_insert_is_never_in_doubt(cache, clock):
+    host = Host(cache)
+    made = host.tables.moments()
+    clock.tick(60)
+    remaining = readers(cache, host)
+    host.save(None, 1, loaded=made)
+    assert remaining() == ["shop:2"]
+
+
+def test_a_save_does_not_renew_the_trust_in_the_loaded_state_of_its_row(cache, clock):
+    host = Host(cache)
+    loaded = host.tables.moments()
+    clock.tick(4)
+    transaction = begun(WRITE)
+    host.save(1, 1, transaction, loaded)
+    clock.tick(4)
+    remaining = elsewhere(readers, cache, host)
+    transaction.end(committed=True)
+    assert remaining() == []
 
 
 def test_a_save_of_values_without_tags_counts_as_a_move(cache):
