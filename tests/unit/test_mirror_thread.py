@@ -163,7 +163,7 @@ def test_a_mirror_whose_opening_is_interrupted_leaves_no_thread(cache, monkeypat
     async def cancelled():
         with trio.move_on_after(0):
             async with mirror:
-                pass
+                pytest.fail("the block has begun before the table was read")
 
     if is_async:
         trio.run(cancelled)

@@ -203,7 +203,8 @@ def test_a_mirror_keeps_a_value_that_was_evicted_after_it_was_read(cache, monkey
     steps.mirror._open()
     assert cache.evict("route:a")
     steps.lose_events()
-    assert (steps.changed_after(0), steps.requested) == (set(), [])
+    assert [steps.changed_after(0), steps.changed_after(0)] == [set(), set()]
+    assert steps.requested == []
 
 
 def test_a_mirror_has_the_increments_of_all_nodes(monkeypatch):
