@@ -97,6 +97,8 @@ class Correction:
 
         A jump (T4) of the wall clock, as when someone sets the date, is ignored until the peers' clocks show that the
         new time is right. A node without peers follows the jump at once.
+
+        Any thread may call this. Every time that is passed to the replica should come from here.
         """
         wall_ms, mono_ns = reading
         before, ms = self.state
