@@ -5,7 +5,6 @@ The command (`crdtcache_sim.recording`) passes the handshake as a member does, b
 this connection, and no sample contains a key or a value.
 """
 
-import logging
 from collections.abc import Mapping
 from contextlib import AbstractContextManager
 from typing import NamedTuple
@@ -15,12 +14,11 @@ import trio
 
 from crdtcache.core.clock import Reading
 from crdtcache.core.replica import Replica
+from crdtcache.logger import log
 from crdtcache.network.link import FrameStream, Traffic
 from crdtcache.process.clocks import TimeSource
 
 _IDLE_S = 10.0  # a recorder that asks nothing for so long is cut off, or has ended
-
-_log = logging.getLogger("crdtcache")
 
 
 class MemberNews(NamedTuple):
@@ -74,7 +72,7 @@ async def serve_recorder(
                 told |= answer.frontiers
                 await link.send([msgpack.packb(answer)])
     except Exception as error:  # noqa: BLE001 - a recorder must not end the node's run
-        _log.debug("a recorder has gone: %r", error)
+        log.debug("a recorder has gone: %r", error)
     finally:
         await link.close()
 
