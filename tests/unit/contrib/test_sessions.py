@@ -328,6 +328,16 @@ def test_a_session_is_valid_only_in_the_tenant_where_it_began(own, other):
     assert inside(own, sessions.get, token) is None
 
 
+@pytest.mark.parametrize("token", ["7", "7\x1f#zed", "x" * 43 + "\x1f#zed", "x" * 44])
+def test_a_log_out_with_a_made_up_token_leaves_the_values_of_others(token):
+    cache = Node(tenant=TENANT.get)
+    tags = [f"session:{token.partition('\x1f')[0]}"]
+    inside("zed", cache.set, "talk", 1, tags=tags)
+    cache.shared.set(tags[0], 2, tags=tags)
+    inside("acme", Sessions(cache).log_out, token)
+    assert (inside("zed", cache.get, "talk"), cache.shared.get(tags[0])) == (1, 2)
+
+
 @pytest.mark.parametrize(
     ("tenant", "left"),
     [("acme", ["zed", "shared"]), ("new", ["acme", "zed", "shared"]), ("shared", ["acme", "zed"]), (None, [])],
