@@ -10,6 +10,7 @@ from crdtcache import ConfigError, KeyTypeError, Node, WouldBlock
 from crdtcache.admin.status import Conflict
 from crdtcache.cache.events.event import Event
 from crdtcache.cache.tenants import ExactTags, Tenants, in_tenant, read_for_tenant, split_tenant, without_tenant
+from crdtcache.contrib._shared.internals import Internals
 from crdtcache.core.entry import Packed
 from crdtcache.core.wire.regional import regional_key
 from crdtcache.loading.keys.releases import OWN
@@ -337,3 +338,18 @@ def test_a_key_error_about_another_key_stays_as_it_is(cache, monkeypatch):
     for call in cache.pop, lambda key: asyncio.run(cache.apop(key)):
         with pytest.raises(KeyError, match="other"):
             call("a")
+
+
+@pytest.mark.parametrize("way", ["get_or_set", "adapter"])
+def test_a_value_that_a_tenant_has_loaded_before_the_start_is_no_result_of_an_old_release(clock, way):
+    cache = Node(tenant=tenant.get, clock=clock)
+    internals = Internals(cache)
+    with tenant.set("acme"):
+        if way == "get_or_set":
+            cache.get_or_set("item", "loaded")
+        else:
+            internals.end_load(ACME + "item", "loaded", 60, internals.begin_load(ACME + "item"))
+        clock.tick(5)
+        internals.loads.provenance.began_ms = internals.loads.now_ms()
+        item = cache.cached(key="item")(lambda: "result")
+        assert [item(), item(), cache.get("item")] == ["result", "result", "loaded"]
