@@ -6,6 +6,7 @@ from crdtcache import Node
 from crdtcache.contrib.middleware import CrdtCacheWSGI
 from crdtcache.process import request_start
 from crdtcache.testing import FakeClock
+from crdtcache.tuning import Tuning
 from tests.extras import needed
 from tests.unit.loading.test_fills import elsewhere
 
@@ -47,6 +48,13 @@ def test_a_new_tag_is_no_invalidation(clock, delay, was_invalidated):
     if was_invalidated:
         cache.invalidate_tags("prices")
         clock.tick(0.01)
+    assert renders_of_two_requests(cache, lambda: clock.tick(delay)) == 1
+
+
+@pytest.mark.parametrize("delay", [0, 0.001, 0.005, 0.015, 0.03, 0.09])
+def test_a_new_tag_is_no_invalidation_under_a_small_max_drift(clock, delay):
+    cache = Node(clock=clock, tuning=Tuning(max_drift_ms=20))
+    clock.tick(5)
     assert renders_of_two_requests(cache, lambda: clock.tick(delay)) == 1
 
 
