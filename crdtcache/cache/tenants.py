@@ -26,7 +26,7 @@ import re
 from ast import literal_eval
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from contextvars import ContextVar
+from contextvars import ContextVar, copy_context
 from functools import lru_cache
 from typing import Any, Final
 from urllib.parse import quote, unquote
@@ -170,12 +170,13 @@ class Tenants:
         with assigned(read_for_tenant, set() if reads is None else reads):
             name = self.current()
             for variable, value in lost_values():
-                with variable.set(value):
-                    if self.current() != name:
-                        raise ConfigError(
-                            f"a `def` dependency has chosen the tenant in {variable.name!r}, but FastAPI runs it in a "
-                            "copy of the context, so all tenants would share their results; make it an `async def`"
-                        )
+                trial = copy_context()  # `assigned` needs a default, which the user's variable may lack
+                trial.run(variable.set, value)
+                if trial.run(self.current) != name:
+                    raise ConfigError(
+                        f"a `def` dependency has chosen the tenant in {variable.name!r}, but FastAPI runs it in a "
+                        "copy of the context, so all tenants would share their results; make it an `async def`"
+                    )
         if name is None:
             return ""
         if not isinstance(name, _NAMES):

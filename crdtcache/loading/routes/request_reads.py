@@ -26,6 +26,7 @@ _READS: Final = "_crdtcache_reads"
 
 #: The request or headers in which this thread is looking up one name. That lookup may use all of the object's data, as
 #: a cached property or a search does, which is no read of all. The reads of other threads still count meanwhile.
+#: It is set in the two steps of `context_variables.assigned`, without that call, which would slow each page's hit.
 _searched: Final[ContextVar[object]] = ContextVar("crdtcache_searched", default=None)
 
 
@@ -97,7 +98,8 @@ def _counting(kind: Any) -> type:
                     of_tenant.add(name)
                 elif not _exempts_log():
                     reads[name] += 1
-            with _searched.set(request):
+            with _searched.set(_searched.get()):
+                _searched.set(request)
                 return getattr(kind, method)(request, name, *value, **named)
 
         return access
@@ -115,7 +117,8 @@ def _counting_headers(kind: Any) -> type:
         def read(headers: object, key: Any, *args: Any, **kwargs: Any) -> Any:
             reads = vars(headers).get(_READS, Counter())
             reads[str(key).lower().replace("_", "-")] += 1
-            with _searched.set(headers):
+            with _searched.set(_searched.get()):
+                _searched.set(headers)
                 return getattr(kind, method)(headers, key, *args, **kwargs)
 
         return read

@@ -9,16 +9,18 @@ import itertools
 import os
 import sys
 import traceback
-from contextlib import ExitStack, closing
+from collections import UserDict
+from contextlib import ExitStack, closing, suppress
 from contextvars import ContextVar
 
 import pytest
 
 from crdtcache import ConfigError, Node
-from crdtcache.cache.tenants import read_for_tenant
+from crdtcache.cache.tenants import Tenants, read_for_tenant
 from crdtcache.context_variables import assigned
 from crdtcache.contrib._shared.first_use import FirstUse
 from crdtcache.contrib.lock import Lock
+from crdtcache.loading.routes.request_reads import ALL_ATTRIBUTES, ALL_HEADERS, header_reads_of, reads_of
 from crdtcache.loading.runs import running
 from crdtcache_sim.checks.structure import check_table
 from tests.waiting import LIMIT_S, eventually
@@ -142,6 +144,40 @@ def test_an_interrupted_invalidation_leaves_the_guards_of_tenants_on(kind):
         assert read_for_tenant.get() is None
         with pytest.raises(ConfigError, match="outside any tenant"):
             node.get("price")
+
+
+def test_an_interrupted_check_of_a_lost_tenant_leaves_the_caller_outside_that_tenant(monkeypatch):
+    tenant = ContextVar("tenant")  # a user's variable need not have a default
+    monkeypatch.setattr("crdtcache.cache.tenants.lost_values", lambda: [(tenant, "acme")])
+    tenants = Tenants(lambda: tenant.get(None))
+
+    def call():
+        with suppress(ConfigError):
+            tenants.suffix()
+
+    for at in places_of(call, 100_000):
+        strike(call, at)
+        assert tenant.get(None) is None
+
+
+def test_the_reads_of_a_request_still_count_after_an_interrupted_one():
+    class Headers(UserDict):
+        pass
+
+    class Request:
+        path = "/"
+
+    request = Request()
+    headers = Headers(host="shop")
+    reads = reads_of(request)
+    header_reads = header_reads_of(headers)
+    for call in lambda: request.path, lambda: headers["host"]:
+        for at in places_of(call, 100_000):
+            strike(call, at)
+            reads.clear()
+            header_reads.clear()
+            assert (vars(request) is not None, headers.data) == (True, {"host": "shop"})
+            assert (reads[ALL_ATTRIBUTES], header_reads[ALL_HEADERS]) == (1, 1)
 
 
 def test_a_context_variable_gets_its_former_value_back():
