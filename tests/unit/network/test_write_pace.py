@@ -54,6 +54,13 @@ def test_the_same_stream_shares_frames_if_they_are_costly(sender):
     assert sender.delayed_writes(1_000, gap_s=0.001, cost_s=0.001) > 900
 
 
+@pytest.mark.parametrize(("gap_s", "are_delayed"), [(0.001, True), (1.1 * TIMEOUTS.shared_frame_s, False)])
+def test_only_a_stream_of_results_shares_frames_that_are_cheap(sender, gap_s, are_delayed):
+    sender.pace = WritePace(is_for_results=True)
+    delayed = sender.delayed_writes(1_000, gap_s=gap_s, cost_s=0.0001)
+    assert delayed > 900 if are_delayed else delayed == 0
+
+
 def test_writes_leave_at_once_again_when_a_stream_slows_down(sender):
     assert sender.delayed_writes(1_000, gap_s=0.0002, cost_s=0.0001) > 900
     assert sender.delayed_writes(1_000, gap_s=0.003, cost_s=0.0001) < 10
