@@ -163,6 +163,55 @@ def test_a_safe_delete_from_the_future_does_not_lock_out_its_corrected_follower(
     assert [world.everywhere(key) for key in ("gone", "renewed", "next")] == [[None] * 3, ["newer"] * 3, [1] * 3]
 
 
+def correct_the_clock(world, process):
+    """Set back the upstream "fast", which has given its entries to nobody yet, and let `process` read that."""
+    process.follower.queue.confirm(process.follower.queue.sent, process.follower.queue.sent)
+    process.get("watched")
+    process.frozen = True
+    origin = world["fast"].origin
+    world.link("fast", "a")
+    assert world["fast"].origin != origin
+    world.put("fast", "watched", 1)
+    process.report()
+    process.frozen = False
+    with pytest.raises(Broken, match="is corrected"):
+        process.read()
+
+
+@pytest.mark.parametrize("remove", ["delete", "clear"])
+def test_a_safe_removal_from_the_future_outlasts_a_crash_just_after_the_correction(remove):
+    world = cluster("ab", corrected=True)
+    world.add("fast", offset_ms=60_000)
+    process = world.follower("fast", offset_ms=60_000)
+    world.put("a", "gone", "old")
+    world.run(3 * FAST.max_drift_ms)
+    process.delete("gone") if remove == "delete" else process.follower.clear(process.now)
+    process.exchange()
+    correct_the_clock(world, process)
+    world.crash("fast")
+    world.put("a", "later", 1)
+    assert world.everywhere("gone") == ["old"] * 2
+    process.attach("a")
+    world.run(200)
+    assert (world.everywhere("gone"), world.everywhere("later"), process.refusals) == ([None] * 2, [1] * 2, [])
+
+
+def test_a_safe_delete_from_the_future_spares_the_later_write_of_another_follower():
+    world = cluster("ab", corrected=True)
+    world.add("fast", offset_ms=60_000)
+    process = world.follower("fast", offset_ms=60_000)
+    sibling = world.follower("fast", offset_ms=60_000)
+    process.delete("k")
+    world.run(10)
+    sibling.put("k", "newer")
+    sibling.leave()
+    correct_the_clock(world, process)
+    process.attach("fast")
+    world.link_all()
+    world.run(200)
+    assert (world.everywhere("k"), process.refusals) == (["newer"] * 3, [])
+
+
 def test_a_repeated_delete_that_is_stamped_again_removes_no_newer_write():
     world = WorldWithFollowers("a")
     world.add("fast", offset_ms=60_000)
