@@ -1,4 +1,4 @@
-"""A signal handler raises at any place in a follower, as the soft time limit of a job does."""
+"""A follower's own thread is interrupted: by a signal handler, as at the time limit of a job, or by a dead socket."""
 
 import gc
 import socket
@@ -118,6 +118,27 @@ def test_no_write_that_returned_is_lost():
         if job.left >= 0:
             break
     assert place > 200
+
+
+@pytest.mark.parametrize(("has_first_arrived", "total", "reported"), [(True, 111, 1), (False, 110, 1), (None, 110, 0)])
+def test_only_the_increments_that_a_dead_socket_has_refused_are_sent_again(has_first_arrived, total, reported):
+    with ExitStack() as sockets:
+        job = Job(0, sockets)
+        job.drive()
+        follower = job.process.follower
+        if has_first_arrived is not None:
+            follower.add("orders", 1, 0, job.process.now)
+            job.connection.flush()
+        if has_first_arrived:
+            job.serve()  # its report is never read
+        job.far.socket.close()
+        follower.add("orders", 10, 0, job.process.now)
+        follower.add("orders", 100, 0, job.process.now)
+        job.connection.flush()
+        assert job.connection.channel is None
+        job.drive()
+    job.world.run(100)
+    assert (job.world.everywhere("orders"), follower.queue.unreported.count) == ([total] * 2, reported)
 
 
 def test_a_queue_that_drops_writes_keeps_its_accounts():
