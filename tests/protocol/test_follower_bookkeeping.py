@@ -196,7 +196,7 @@ def test_a_safe_removal_from_the_future_outlasts_a_crash_just_after_the_correcti
     assert (world.everywhere("gone"), world.everywhere("later"), process.refusals) == ([None] * 2, [1] * 2, [])
 
 
-def test_a_safe_delete_from_the_future_spares_the_later_write_of_another_follower():
+def test_a_safe_delete_from_the_future_removes_no_later_write_of_another_follower():
     world = cluster("ab", corrected=True)
     world.add("fast", offset_ms=60_000)
     process = world.follower("fast", offset_ms=60_000)
