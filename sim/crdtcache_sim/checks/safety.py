@@ -304,7 +304,7 @@ class Expiry(EntryCheck):
             write = world.oracle.by_version.get(entry[:2])
             if write is None or write.removal or write.kind == "incr":
                 continue
-            is_marked = entry[TOUCH] % STEP == REPEATED or self._is_forgotten_by_its_writer(write)
+            is_marked = entry[TOUCH] % STEP == REPEATED or self._has_lost_its_mark(write)
             if is_marked and not entry[EXPIRES] and self._follows_a_crossing(write, entry):
                 if (ending := (entry[TOUCH], entry[TOUCHER], LONG_AGO_MS)) not in write.expiries:
                     write.expiries.append(ending)
@@ -325,10 +325,13 @@ class Expiry(EntryCheck):
                 key=key,
             )
 
-    def _is_forgotten_by_its_writer(self, write: Write) -> bool:
-        """A6: a full replica may forget a load as soon as it has ended it. Its peers then get no mark."""
-        replica = self.world.nodes[write.node].replica
-        return replica is not None and write.key not in replica.table.entries
+    def _has_lost_its_mark(self, write: Write) -> bool:
+        """A6: a full replica may forget an entry as soon as it has invalidated it. Its peers then get no mark.
+
+        Only its writer invalidates a load, but any replica may invalidate a claim.
+        """
+        nodes = self.world.nodes if write.kind == "claim" else [self.world.nodes[write.node]]
+        return any(node.replica is not None and write.key not in node.replica.table.entries for node in nodes)
 
     def _follows_a_crossing(self, write: Write, ended: Entry) -> bool:
         """A6: whether `write` is a load or a claim that has beaten a change from up to `max_drift` before it.

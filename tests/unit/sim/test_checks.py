@@ -357,6 +357,24 @@ def test_a_load_may_be_dead_without_a_mark_only_if_its_writer_has_ended_and_forg
         check(world, Expiry).sample()
 
 
+@pytest.mark.parametrize("lacking", ["", "claim", "crossing", "forgetting"])
+def test_a_claim_may_be_dead_without_a_mark_if_any_replica_has_invalidated_and_forgotten_it(lacking):
+    world = PlannedWorld(make("test", 0, nodes=3, calm_ms=20_000, count=0, ops=(Op(2_000_000, 0, "put", "k", "v"),)))
+    world.prepare()
+    world.engine.run(3_000 * MS)
+    stored = world.nodes[1].replica.table.entries["k"]
+    write = world.oracle.by_version[stored[:2]]
+    write.kind = "load" if lacking == "claim" else "claim"
+    write.as_of = stored[0] - 1
+    if lacking != "crossing":
+        world.oracle.writes["k"].insert(0, replace(write, kind="delete", as_of=0, version=(stored[0] - (10 << 16), 5)))
+    if lacking != "forgetting":
+        forge(world, 2, "k", None)
+    forge(world, 1, "k", (*stored[:STATE], DEAD, None))
+    with pytest.raises(Violation, match="I10") if lacking else nullcontext():
+        check(world, Expiry).sample()
+
+
 def test_dead_by_an_expiry_that_everybody_knows_to_be_replaced():
     ops = (Op(2_000_000, 0, "put", "k", "v", 2_000), Op(2_500_000, 1, "touch", "k", "", 60_000))
     for seconds, what in ((5, None), (11, "I10")):
