@@ -55,7 +55,7 @@ class Process:
         """The frames in flight are lost."""
         if self.at is not None:
             if self.at in self.world.nodes:
-                self.world.upstream(self.at).lost(self.link, self.world.reading(self.at))
+                self.world.upstream(self.at).lost(self.link, self.world.reading(self.at), has_hung_up=True)
             self.upstream_link.lost(self.now)
         self.at = None
         self.up.clear()

@@ -255,7 +255,7 @@ class Visible(FollowerCheck):
             return
         for process in self._processes():
             waits = caller is not None and caller.identity == process.upstream_link.identity
-            here = process.shows(key) if process.server is server and process.trusted and not waits else None
+            here = process.shows(key) if process.server is server and not waits else None
             if here is None or order_of(here) >= order or here[STATE] == COUNT or self._is_set_back(process):
                 continue
             if not process.follower.attached and here[:2] not in self.world.oracle.by_version:

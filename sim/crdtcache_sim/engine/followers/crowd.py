@@ -284,12 +284,6 @@ class Crowd:
             for check in self._checks if server.replica.origin == origin else ():
                 check.confirmed(server, key, order, caller)
 
-    def dropped(self, stream: Stream, *, silent: bool) -> None:
-        """An upstream has closed a stream. It answers for the follower only if it did so because that was `silent`."""
-        for process in self.processes.values():
-            if process.stream is stream and not silent:
-                process.trusted = False
-
     def broken(self, node: SimNode, error: Broken) -> None:
         """One side has refused a frame."""
         for check in self._checks:

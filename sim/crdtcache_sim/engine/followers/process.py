@@ -65,8 +65,8 @@ class Process:
 
     At slot 0, it is the process that was the replica there. `owed`: its writes that are not safe yet.
 
-    `server`: its last upstream. `trusted`: that one answers for what it shows (N7). `heard_at`: when it last sent a
-    frame that was echoed.
+    `server`: its last upstream, which answers for what it shows (N7). `heard_at`: when it last sent a frame that was
+    echoed.
     """
 
     def __init__(self, crowd: Surroundings, node: SimNode, slot: int, number: int, role: RoleMachine) -> None:
@@ -76,7 +76,7 @@ class Process:
         self.stream: Stream | None = None
         self.server: UpstreamProcess | None = None
         self.owed: dict[QueuedWrite, Made] = {}
-        self.running, self.frozen, self.trusted, self.heard_at = True, 0, False, 0
+        self.running, self.frozen, self.heard_at = True, 0, 0
         self._rng = CoreRandom(crowd.numbers, node.index, number | 3 << 18)
         plain = node.clock.reading(node.engine.now)
         correction = Correction(node.tuning.max_drift_ms, plain)
@@ -116,7 +116,7 @@ class Process:
     def is_at_rest(self) -> bool:
         """Whether it is attached, and waits for nothing."""
         busy = self._asking or self.follower.queue.waiting or self.frozen or not self.upstream_link.welcomed
-        return not busy and self.server is not None and self.server.runs and self.trusted
+        return not busy and self.server is not None and self.server.runs and self.stream in self.server.streams.values()
 
     # ---- the connection -------------------------------------------------------------------------------------------
 
@@ -160,7 +160,7 @@ class Process:
 
     def attach(self, stream: Stream, server: UpstreamProcess) -> None:
         """Go on with a new connection."""
-        self.stream, self.server, self.trusted = stream, server, True
+        self.stream, self.server = stream, server
         self.upstream_link.connected(self.reading())
         self.review()
 

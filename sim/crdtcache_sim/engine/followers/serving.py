@@ -94,9 +94,6 @@ class UpstreamObserver(Protocol):
     def confirmed(self, origin: int, key: Key, order: Order, caller: FollowerState | None) -> None:
         """A replica has confirmed a write."""
 
-    def dropped(self, stream: Stream, *, silent: bool) -> None:
-        """It has closed a stream."""
-
     def broken(self, node: SimNode, error: Broken) -> None:
         """It has refused a frame."""
 
@@ -190,10 +187,10 @@ class UpstreamProcess:
                 engine.events += 1
                 engine.note(Code.FOLLOWED, self.node.index, number, frame or b"")
                 if frame is None or not self._receive(number, frame, reading):
-                    self._drop(number, reading)
+                    self._drop(number, reading, has_hung_up=frame is None and not stream.was_reset)
                     break
         for number in upstream.advance(reading):
-            self._drop(number, reading, silent=True)
+            self._drop(number, reading, has_hung_up=False)
         self.waits = [wait for wait in self.waits if not wait.step()]
         for served in list(upstream.due):
             for frame in upstream.poll(served.link, reading):
@@ -207,11 +204,9 @@ class UpstreamProcess:
             return False
         return True
 
-    def _drop(self, number: int, reading: Reading, *, silent: bool = False) -> None:
-        stream = self.streams.pop(number)
-        stream.send(DOWN, None)
-        self.upstream.lost(number, reading)
-        self.crowd.dropped(stream, silent=silent)
+    def _drop(self, number: int, reading: Reading, *, has_hung_up: bool) -> None:
+        self.streams.pop(number).send(DOWN, None)
+        self.upstream.lost(number, reading, has_hung_up=has_hung_up)
 
     def end(self, *, power: bool) -> None:
         """The process has ended."""

@@ -21,6 +21,7 @@ class Stream:
     def __init__(self, number: int, here: SimNode, there: SimNode, wake: tuple[Callable[[], None], Callable[[], None]]):
         self.number, self.here, self.there = number, here, there
         self.swallowed = False
+        self.was_reset = False  # whether it has ended although neither side has closed it
         self._wake = wake
         self._flying: tuple[deque[tuple[int, bytes | None]], ...] = (deque(), deque())
 
@@ -42,6 +43,7 @@ class Stream:
 
     def reset(self) -> None:
         """The frames in flight are lost, and both ends are notified."""
+        self.was_reset = True
         for direction, flying in enumerate(self._flying):
             flying.clear()
             self.send(direction, None)
