@@ -58,6 +58,20 @@ SUBJECTS = {
             "system/followers/test_fills.py",
         ],
     ),
+    "mirrors": Subject(
+        ["loading/namespaces/mirror*.py", "loading/namespaces/whole_reads.py", "loading/namespaces/pinned.py"],
+        [
+            "unit/test_mirrored_table.py",
+            "unit/test_mirroring.py",
+            "unit/test_mirror_thread.py",
+            "unit/test_whole_reads.py",
+            "unit/loading/test_mirror.py",
+            "unit/loading/test_pinned_namespaces.py",
+            "system/followers/test_pinned_listings.py",
+            "system/test_pinned_namespaces.py",
+        ],
+        "quick",
+    ),
     "parts": Subject(
         ["loading/misses/parts.py", "cache/part_versions.py"],
         [

@@ -11,6 +11,7 @@ from crdtcache.loading.declarations import VARIED
 from crdtcache.loading.keys.releases import as_variant
 from crdtcache.loading.keys.variants import Variants, tag_of_variants
 from crdtcache.node import assembly_of
+from crdtcache.process.wait import StartOnUse
 from crdtcache.testing import FakeClock
 from tests.memory import MemoryCluster
 
@@ -239,3 +240,11 @@ def test_a_process_with_ever_new_templates_keeps_a_bounded_number(app):
     for number in range(600):
         declarations.add(VARIED, f"f{number}:{{}}")
     assert len(declarations._own) == 512
+
+
+def test_a_declaration_does_not_start_a_node_that_waits_for_its_first_use(app):
+    state = assembly_of(app).state
+    starts = []
+    state.driver = StartOnUse(lambda: starts.append("start"))
+    app.namespace("route", pin=True)
+    assert (starts, state.backend.declarations) == ([], "")

@@ -12,6 +12,7 @@ from crdtcache import NoAnswer, WouldBlock
 from crdtcache.cache.events.event import Event
 from crdtcache.loading.namespaces import mirrored_table, mirroring
 from crdtcache.loading.namespaces.mirrored_table import Feed
+from crdtcache.process.wait import StartOnUse
 from tests.unit.test_mirroring import cache, steps  # noqa: F401 - fixtures
 from tests.waiting import LIMIT_S
 
@@ -139,6 +140,19 @@ def test_many_changes_wake_the_thread_once(steps):
 
 
 # ---- with the real thread --------------------------------------------------------------------------------------------
+
+
+def test_a_node_that_waits_for_its_first_use_is_started_by_the_caller_of_a_mirror(cache):
+    mirror = cache.namespace("route", pin=True).mirror()
+    starters = []
+
+    def start():
+        starters.append(threading.current_thread())
+        cache._state.driver = None
+
+    cache._state.driver = StartOnUse(start)
+    with mirror:
+        assert starters == [threading.current_thread()]
 
 
 def test_the_end_of_an_async_block_ends_the_loops_over_its_changes(cache):

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextvars
+import inspect
 from enum import Enum, StrEnum
 
 import pytest
@@ -353,3 +354,11 @@ def test_a_value_that_a_tenant_has_loaded_before_the_start_is_no_result_of_an_ol
         internals.loads.provenance.began_ms = internals.loads.now_ms()
         item = cache.cached(key="item")(lambda: "result")
         assert [item(), item(), cache.get("item")] == ["result", "result", "loaded"]
+
+
+def test_a_value_without_tags_does_not_ask_for_the_tenant_again():
+    assert Tenants(lambda: 1 / 0).to_give(()) == ()
+
+
+def test_an_async_call_stays_a_coroutine_function(cache):
+    assert [inspect.iscoroutinefunction(each) for each in (cache.get, cache.aset)] == [False, True]

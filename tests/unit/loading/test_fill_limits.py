@@ -273,7 +273,8 @@ def test_a_regional_fill_ends_the_plain_value_and_is_not_dropped_by_an_earlier_d
     with request():
         fill(users, "ada", "row")
         fill(users, "bob", "row")
-    assert kind_of_write(Internals(cache).loads.reader.visible(users.key("bob"))) is Write.FILL
+    for name in "ada", "bob":
+        assert kind_of_write(Internals(cache).loads.reader.visible(users.key(name))) is Write.FILL
     assert (users.get_many(["ada", "bob"]), cache.get("user:bob")) == ({"ada": "row", "bob": "row"}, None)
 
 

@@ -10,7 +10,8 @@ import pytest
 from crdtcache import NoAnswer
 from crdtcache.cache.tags import PREFIX, VOID
 from crdtcache.context_variables import assigned
-from crdtcache.loading.runs import running
+from crdtcache.loading.runs import conclusions, running
+from crdtcache.loading.transactions import table_reads
 from crdtcache.loading.transactions.table_reads import DefaultRun, last_query, note_object, note_query, note_reload
 from crdtcache.loading.transactions.table_writes import report_change
 from crdtcache.loading.transactions.tables import TABLE
@@ -215,6 +216,7 @@ def test_a_default_is_void_if_its_table_has_changed_since_its_older_rows_were_re
 def test_a_row_behind_a_lazy_object_of_django_counts_as_read(cache, host):
     row = pytest.importorskip("django.utils.functional").SimpleLazyObject(lambda: Item(host.tables.moments()))
     assert row.loaded
+    assert type(table_reads._behind_proxy(row)) is Item
     cache.cached(key="name", ignore=["row"])(lambda row: "tea")(row)
     assert "name" in cache
     host.write()
@@ -274,10 +276,11 @@ def test_a_row_of_unknown_age_does_not_concern_a_page_or_an_ignored_table(cache,
 
 def test_only_the_tables_that_have_changed_are_blamed_for_a_run_and_only_once(cache, host):
     price = cache.cached(key="price", tags=["team"])(lambda: host.read("SELECT 1 FROM item, shop"))
-    price()
+    outer = cache.cached(key="outer")(lambda: price() or 1)
+    outer()
     host.write()
     cache.invalidate_tags("team")
-    price()
+    outer()
     assert [row for row in host.loads.usage.tables.report() if row[1] == "results"] == [["item", "results", "", 1]]
 
 
@@ -294,3 +297,8 @@ def test_a_default_takes_no_tags_from_a_value_without_a_table(cache, host):
     default = default_of(host, lambda: (host.read(), cache.get("inner")))
     default.block()
     assert PREFIX + "team" not in [key for key, _, _ in default.tag_versions()]
+
+
+def test_a_second_orm_does_not_double_the_work_at_the_end_of_each_run(cache, host):
+    Host(cache)
+    assert conclusions.count(table_reads._conclude) == 1
