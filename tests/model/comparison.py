@@ -4,6 +4,7 @@ import asyncio
 import inspect
 import re
 import time
+from collections import defaultdict
 from collections.abc import Callable, Iterator, MappingView
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -130,11 +131,12 @@ class Comparison:
                 self._in_product(replace(call, args=args, answer="of globex", meanwhile=None))
 
     def _keep(self, states) -> None:
-        distinct = []
+        by_outline = defaultdict(list)
         for state in states:
-            if state not in distinct:
-                distinct.append(state)
-        self.states = distinct
+            alike = by_outline[state.outline()]
+            if state not in alike:
+                alike.append(state)
+        self.states = [state for alike in by_outline.values() for state in alike]
 
     def _in_model(self, call: Call) -> Outcome:
         model = self._models[call.client]
