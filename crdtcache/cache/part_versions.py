@@ -55,7 +55,7 @@ def is_unchanged(part: TagVersion, entry: Entry | None, latest: Callable[[Key], 
 
     That is the case if the key's value has only expired, or was computed again and is equal. `part` is the key and
     version that the result has recorded, and `entry` is what a lookup of the key finds now. `latest` gives the time of
-    a key's latest known change.
+    a key's latest known change, with the low bits that flag its kind.
     """
     key, time, digest = part
     if is_tag(key):
@@ -63,7 +63,8 @@ def is_unchanged(part: TagVersion, entry: Entry | None, latest: Callable[[Key], 
     if not time:
         return entry is None and digest == _ABSENT
     if entry is None:
-        return 0 < latest(key) == without_kind(time)
+        # A write that is dated directly after the recorded one, as a save may be, has only greater low bits.
+        return 0 < without_kind(time) <= latest(key) <= time
     if time != just_after(time):  # it is a stamp, so the part was not loaded
         return False
     of_value, of_stamp = divmod(digest, 1 << 32)

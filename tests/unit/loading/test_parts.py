@@ -496,3 +496,22 @@ def test_a_part_that_was_not_stored_begins_no_source_lag(cache):
     rows[1] = "Ada"
     assert user(1) == "Ada"
     assert cache.ttl("user:1") > 500
+
+
+@pytest.mark.parametrize("tags", [[], ["rows"]])
+@pytest.mark.parametrize("later_s", [70, 3_000])
+@pytest.mark.parametrize(("is_saved", "shown"), [(False, ["old"]), (True, [None])])
+def test_a_result_stays_invalid_when_a_quick_save_of_its_part_has_expired(is_saved, shown, later_s, tags):
+    """Within `max_drift` of a `set`, a conditional one is dated directly after it."""
+    clock = FakeClock()
+    cache = Node(clock=clock)
+    page = cache.cached(key="page", ttl="1h")(lambda: [cache.get("row")])
+    cache.set("row", "old", ttl="1h", tags=tags)
+    assert page() == ["old"]
+    if is_saved:
+        cache.set("row", "new", ttl=60, if_present=True, tags=tags)
+    else:
+        cache.touch("row", 60)
+    clock.tick(later_s)
+    cache.check_expiry()
+    assert page() == shown
