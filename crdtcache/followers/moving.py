@@ -1,7 +1,7 @@
 """Takes a follower from a replica that still answers to another one, without losing what is in flight.
 
 Sets and deletes are simply sent again. An increment or an attempt to take a lock is sent only once, so it must have
-ended before the follower hangs up. The follower therefore holds its writes and calls back for about one round trip. The
+ended before the follower hangs up. The follower therefore delays new writes and requests for about one round trip. The
 rule is "move" (N16).
 """
 

@@ -39,10 +39,11 @@ class Form(NamedTuple):
     databases: str = ""
 
     def tags(self, digest: str = "") -> list[str]:
-        """The names of the hidden tags in which a cached value carries these two facts to its readers: for how long it
-        may be served stale, and from which databases it was computed. The list is empty if neither is set.
+        """The names of the hidden tags that tell the readers of a cached value for how long it may be served stale, and
+        from which databases it was computed. The list is empty if neither is known.
 
-        `digest` is a hash that identifies the cached function, if the value is the result of one.
+        Both facts are written into the name as text. It ends in `:60000:` for a stale time of a minute and no known
+        database. If the value is the result of a cached function, the name also has `digest`, that function's hash.
         """
         if not any(self):
             return []

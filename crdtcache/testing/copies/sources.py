@@ -64,7 +64,11 @@ class TopStatement:
 
     @property
     def is_shared(self) -> bool:
-        """Whether further copies of the module reuse this statement's first results, without trying to run it."""
+        """Whether this top-level statement runs only once, although each simulated process imports its module anew.
+
+        The other processes then get the objects that the first run has defined. That holds for an enum or an exception
+        class, which is compared by identity, and for a class that a library has refused to define twice.
+        """
         is_bare_class = isinstance(self.syntax, ast.ClassDef) and not self.syntax.decorator_list
         return self.is_rejected_class or (is_bare_class and any(map(_counts_by_identity, self.results.values())))
 
