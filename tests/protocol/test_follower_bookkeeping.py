@@ -163,13 +163,15 @@ def test_a_safe_delete_from_the_future_does_not_lock_out_its_corrected_follower(
     assert [world.everywhere(key) for key in ("gone", "renewed", "next")] == [[None] * 3, ["newer"] * 3, [1] * 3]
 
 
-def correct_the_clock(world, process):
+def correct_the_clock(world, process, after_ms=0):
     """Set back the upstream "fast", which has given its entries to nobody yet, and let `process` read that."""
     process.follower.queue.confirm(process.follower.queue.sent, process.follower.queue.sent)
     process.get("watched")
     process.frozen = True
     origin = world["fast"].origin
     world.link("fast", "a")
+    if after_ms:
+        world.run(after_ms)
     assert world["fast"].origin != origin
     world.put("fast", "watched", 1)
     process.report()
@@ -210,6 +212,30 @@ def test_a_safe_delete_from_the_future_removes_no_later_write_of_another_followe
     world.link_all()
     world.run(200)
     assert (world.everywhere("k"), process.refusals) == (["newer"] * 3, [])
+
+
+@pytest.mark.parametrize("writer", ["itself", "a sibling"])
+def test_a_safe_delete_spares_later_writes_although_the_fast_clock_has_dated_its_value_after_them(writer):
+    ahead_ms = 10 * FAST.max_drift_ms
+    world = cluster("ab", corrected=True)
+    world.add("fast", offset_ms=ahead_ms)
+    process = world.follower("fast", offset_ms=ahead_ms)
+    sibling = world.follower("fast", offset_ms=ahead_ms)
+    process.put("k", "old")
+    world.run(ahead_ms)  # the stamp of "old" is no longer in the future, so it is not dated back
+    process.delete("k")
+    process.delete("other")
+    world.run(10)
+    later = process if writer == "itself" else sibling
+    later.put("k", "newer")
+    later.put("other", "newer")
+    later.exchange()
+    sibling.leave()
+    correct_the_clock(world, process, after_ms=100)
+    process.attach("fast")
+    world.link_all()
+    world.run(200)
+    assert (world.everywhere("k"), world.everywhere("other"), process.refusals) == (["newer"] * 3, ["newer"] * 3, [])
 
 
 def test_a_repeated_delete_that_is_stamped_again_removes_no_newer_write():
