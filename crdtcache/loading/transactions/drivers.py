@@ -94,6 +94,7 @@ def oldest_open_query[T](holder: object, cursor: Any, began: T) -> T:
     there a new query reads the same snapshot as the open ones, even if the query that took it has finished. `holder`
     stands for the connection, and keeps the records.
     """
+    cursor = getattr(getattr(cursor, "_cursor", None), "_cursor", cursor)  # SQLAlchemy and aiosqlite each wrap it
     if not _is_of_sqlite(cursor):
         return began
     queries = [each for each in getattr(holder, _OPEN_QUERIES, ()) if each[0]() is not cursor and _is_open(each[0]())]

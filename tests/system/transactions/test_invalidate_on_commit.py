@@ -47,6 +47,13 @@ def test_what_ends_and_what_stays(orm, cases, tmp_path):
     subprocess.run(command, env=variables, check=True, timeout=120)
 
 
+def test_a_result_from_the_snapshot_of_an_unfinished_async_stream_is_not_stored(tmp_path):
+    needed("sqlalchemy")
+    needed("aiosqlite")
+    command = [sys.executable, "-m", "tests.system.transactions.streamed_rows", tmp_path / "shop.db"]
+    assert subprocess.check_output(command, text=True, timeout=120).split() == ["5", "7"]
+
+
 def ask(host, line):
     print(line, file=host.stdin, flush=True)
     return json.loads(host.stdout.readline())
