@@ -15,7 +15,7 @@ from crdtcache.core.wire.messages import Hello, MemberRecord
 class Change(NamedTuple):
     """Reports that the value which lookups find for a key has changed on this node.
 
-    `kind` is "set", "deleted", "expired", "evicted", or one of these two:
+    `kind` is "set", "deleted", "expired", "evicted", or one of these three:
 
     "overwritten": two nodes have written the key without knowing of each other's write, and `previous` has lost against
     `entry`. Only one replica reports each such conflict: the one that can tell for certain that
@@ -25,6 +25,9 @@ class Change(NamedTuple):
     or the link is slow. Lookups no longer find the old value, and a "set" follows when the new one arrives. The rules
     are "the former value" (L2) and "versions overtake values" (X4). This kind only tells Redis clients to drop their
     local copies; handlers of `Node.on` never get it.
+
+    "blind_delete": this follower has deleted a key of which it had no value cached. The replica may have had one, but
+    does not tell a follower of its own writes. Only mirrors get this kind, because they may still hold that value.
     """
 
     kind: str

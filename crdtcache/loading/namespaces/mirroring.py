@@ -63,6 +63,7 @@ class Mirroring[K, V]:
         self._own = own
         self._feed = Feed()
         self._subscription = reads.state.subscriptions.subscribe(_KINDS, prefix, None)
+        self._subscription.kinds += ("blind_delete",)
         self._subscription.tenant = tenant
         self._in_place: Callable[[Callable[[], object]], object] | None = None  # runs a call where the table changes
         self._error: BaseException | None = None

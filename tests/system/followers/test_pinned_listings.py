@@ -3,11 +3,14 @@
 import pytest
 
 from crdtcache import NoAnswer, Node, ValueTooLarge
+from crdtcache.core.entry import DEAD, STATE
+from crdtcache.core.map import forgetting
 from crdtcache.core.wire import replica_calls
 from crdtcache.loading.namespaces.whole_reads import WholeReads
 from tests.backends import await_late_answers
 from tests.system.followers.support import address_of, following
 from tests.unit.loading.test_pinned_namespaces import fill
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.quick
 
@@ -76,3 +79,23 @@ def test_a_replica_that_judges_no_batch_still_refuses_a_pin_without_room(nodes, 
         routes_of(replica)["/a"] = 1
     with pytest.raises(ValueTooLarge, match="cannot be pinned"):
         routes_of(follower).update({"/a": 1, "/b": 1})
+
+
+@pytest.mark.parametrize("remove", [lambda routes: routes.remove("/0"), lambda routes: routes.delete_many(["/0"])])
+def test_a_mirror_drops_a_key_whose_delete_overtakes_the_clean_up_of_a_clear(nodes, monkeypatch, remove):
+    replica, follower = nodes
+    routes_of(replica).update(ROUTES)
+    routes = routes_of(follower)
+    clear_step = forgetting.clear_step
+
+    def step_after_the_delete(lwwmap, reading):
+        lwwmap.hide_cleared()
+        entry = lwwmap.table.entries.get("route:/0")
+        if entry is None or entry[STATE] == DEAD:
+            clear_step(lwwmap, reading)
+
+    monkeypatch.setattr(forgetting, "clear_step", step_after_the_delete)
+    with routes.mirror() as table:
+        routes.clear()
+        remove(routes)
+        eventually(lambda: not table)
