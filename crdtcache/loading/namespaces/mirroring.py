@@ -232,7 +232,7 @@ class Mirroring[K, V]:
         keys = dict(reversed([self._marked.popitem() for _ in range(len(self._marked))]))
         if any(keys.values()):
             self._reads.state.rpc(replica_calls.sync())  # the upstream of a follower may know a later write or clear
-        for key, live in self._reads.live_entries(keys):
+        for key, live in self._reads.live_entries(keys, confirm=True):
             try:
                 self._evicted.pop(key, None)
                 self._read(key, live or self._reads.entry(key))

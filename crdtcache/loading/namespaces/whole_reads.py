@@ -51,20 +51,27 @@ class WholeReads:
         others = [key for key in self.reader.known_keys(prefix) if key not in in_memory]
         return [*in_memory, *filter(self.entry, self.reader.prefetched(others))]
 
-    def live_entries(self, keys: Iterable[Key]) -> Iterator[tuple[Key, Entry | None]]:
+    def live_entries(self, keys: Iterable[Key], *, confirm: bool = False) -> Iterator[tuple[Key, Entry | None]]:
         """Yield each of `keys` with its entry and value, if a follower can get those from its replica in bulk.
 
         The other keys come with None, and the caller must then ask `entry`. Single lookups of all keys would take ten
         times as long, and would push all else out of the follower's cache.
+
+        With `confirm`, the replica is asked even for a few keys, if a lookup misses one of them. The follower's clock
+        may be ahead, so the replica may still extend that value, and would send no event for that.
         """
         for batch in batched(keys, _READ_TOGETHER, strict=False):
             rest = batch
-            while len(rest) > _FEW and (entries := self.state.rpc(replica_calls.entries(rest))):
+            few = 0 if confirm and len(batch) <= _FEW and self._follower_misses(batch) else _FEW
+            while len(rest) > few and (entries := self.state.rpc(replica_calls.entries(rest))):
                 live = [entry if entry is not None and entry[STATE] == LIVE else None for entry in entries]
                 self.reader.prefetch(key for key, entry in zip(rest, live, strict=False) if entry is None)
                 yield from zip(rest, live, strict=False)
                 rest = rest[len(entries) :]
             yield from zip(self.reader.prefetched(rest), repeat(None), strict=False)
+
+    def _follower_misses(self, keys: Iterable[Key]) -> bool:
+        return self.state.remote.exists and not all(map(self.reader.peek_entry, self.reader.prefetched(keys)))
 
     def entry(self, key: Key) -> Entry | None:
         """The entry of `key` for a complete listing of a pinned namespace, even if its value was evicted. None if the
