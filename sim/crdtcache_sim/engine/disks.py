@@ -13,7 +13,6 @@ from collections.abc import Callable
 from crdtcache.core.clock import Reading
 from crdtcache.core.entry import Entry, Key
 from crdtcache.core.map.checkpoint import Accounted, Checkpoint
-from crdtcache.core.map.entry_columns import EntryColumns
 from crdtcache.core.map.eviction import Evicted
 from crdtcache.core.map.forgotten_horizon import Piece
 from crdtcache.core.replica import Replica
@@ -71,7 +70,7 @@ class SimDisk:
         replica.persistence.track()
         saved = self._accounted
         clear_version, stamp = (saved.clear_version, saved.stamp) if saved is not None else ((0, 0), 0)
-        replica.persistence.restore(EntryColumns.of(self._entries.items()), reading, clear_version, stamp)
+        replica.persistence.restore(self._entries.items(), reading, clear_version, stamp)
         for piece in self._horizon:
             replica.persistence.restore_horizon(piece, stamp)
         if not replica.persistence.account(saved, whole=whole):

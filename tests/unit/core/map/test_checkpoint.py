@@ -6,7 +6,6 @@ import pytest
 
 from crdtcache.core.entry import DEAD, GHOST, STATE, VALUE, Entry, Key
 from crdtcache.core.map.checkpoint import Accounted
-from crdtcache.core.map.entry_columns import EntryColumns
 from crdtcache.core.replica import Replica
 from crdtcache_sim.checks.structure import check_map
 from crdtcache_sim.engine.manual import FAST, World
@@ -38,7 +37,7 @@ def restarted(world: World, name: str, disk: Disk, *, whole: bool = True) -> boo
     replica.persistence.track()
     assert disk.accounted is not None
     clear_version, stamp = disk.accounted.clear_version, disk.accounted.stamp
-    replica.persistence.restore(EntryColumns.of(disk.entries.items()), world.reading(name), clear_version, stamp)
+    replica.persistence.restore(disk.entries.items(), world.reading(name), clear_version, stamp)
     return replica.persistence.account(disk.accounted, whole=whole)
 
 
@@ -156,7 +155,7 @@ def test_a_successor_that_knows_the_members_from_its_workers_needs_no_repair():
     successor = world.add("a")
     successor.links.meet([member], world.reading("a"))
     world.delete("b", 0)
-    successor.persistence.restore(EntryColumns.of(disk.entries.items()), world.reading("a"))
+    successor.persistence.restore(disk.entries.items(), world.reading("a"))
     assert successor.persistence.account(disk.accounted, whole=True)
     world.calm()
     assert (world.get("a", 0), world.get("a", 1), successor.report.stats()["sessions"]) == (None, 1, 0)
@@ -196,7 +195,7 @@ def test_writes_before_the_disk_was_read_are_part_of_the_next_checkpoint():
     replica = world.add("a")
     version = world.put("a", "x", "new")
     replica.persistence.track()
-    replica.persistence.restore(EntryColumns.of(disk.entries.items()), world.reading("a"))
+    replica.persistence.restore(disk.entries.items(), world.reading("a"))
     assert replica.persistence.account(disk.accounted, whole=True)
     changed, _ = replica.persistence.checkpoint()
     assert {key: entry[:2] for key, entry in changed.items() if entry is not None} == {"x": version}
@@ -258,7 +257,7 @@ def test_entries_of_a_disk_are_stored_as_if_a_peer_had_offered_them():
     disk.save()
     one, two = world.add("one"), world.add("two")
     assert disk.accounted is not None
-    one.persistence.restore(EntryColumns.of(disk.entries.items()), world.reading("one"), (0, 0), disk.accounted.stamp)
+    one.persistence.restore(disk.entries.items(), world.reading("one"), (0, 0), disk.accounted.stamp)
     for key, entry in disk.entries.items():
         two.map.offer(key, entry, world.reading("two"), None)
     for replica in (one, two):
@@ -278,7 +277,7 @@ def test_a_disk_keeps_an_entry_that_is_newer_than_that_of_the_process_which_take
     disk.save()
     disk.replica = world["b"]
     world["b"].persistence.track()
-    world["b"].persistence.restore(EntryColumns.of(disk.entries.items()), world.reading("b"))
+    world["b"].persistence.restore(disk.entries.items(), world.reading("b"))
     assert world["b"].persistence.account(disk.accounted, whole=True)
     disk.save()
     assert disk.entries["x"][VALUE] == world.get("b", "x") == "new"
@@ -305,7 +304,7 @@ def test_a_value_that_is_nowhere_does_not_delay_the_refetch_of_the_next():
     disk = Disk(world["a"])
     disk.save()
     replica = world.add("a", maxsize=1)
-    replica.persistence.restore(EntryColumns.of(disk.entries.items()), world.reading("a"))
+    replica.persistence.restore(disk.entries.items(), world.reading("a"))
     replica.persistence.keep_evicted(lambda *_: True, lambda key, _: asked.append(key))
     world.run(200)
     assert len(asked) == 1
@@ -325,7 +324,7 @@ def test_expired_entries_from_a_disk_leave_room_and_others_keep_theirs() -> None
     disk.save()
     world.cut("a", "b")
     replica = world.add("a", offset_ms=60_000, seeded=True, max_bytes=14_000)
-    replica.persistence.restore(EntryColumns.of(disk.entries.items()), world.reading("a"))
+    replica.persistence.restore(disk.entries.items(), world.reading("a"))
     assert replica.persistence.account(disk.accounted, whole=True)
     world.run(100)
     for i in range(30):
@@ -348,7 +347,7 @@ def test_no_delete_stays_covered_without_the_write_that_it_has_removed() -> None
     delete = world.delete("a", "k39")
     disk.save()
     replica = world.add("a", offset_ms=60_000, seeded=True, max_bytes=14_000)
-    replica.persistence.restore(EntryColumns.of(disk.entries.items()), world.reading("a"))
+    replica.persistence.restore(disk.entries.items(), world.reading("a"))
     assert replica.persistence.account(disk.accounted, whole=True)
     assert replica.map.context.covers(*delete)
     for i in range(30):
@@ -376,7 +375,7 @@ def test_what_has_to_make_room_while_the_disk_is_read_stays_with_others() -> Non
     world.cut("a", "b")
     replica, saved = world.add("a", offset_ms=60_000, seeded=True, max_bytes=14_000), list(disk.entries.items())
     for i in range(0, 80, 8):
-        replica.persistence.restore(EntryColumns.of(saved[i : i + 8]), world.reading("a"))
+        replica.persistence.restore(saved[i : i + 8], world.reading("a"))
         world.step(30)
     assert len(replica.table.entries) < 80
     assert not replica.persistence.account(disk.accounted, whole=True)

@@ -7,7 +7,6 @@ import pytest
 
 from crdtcache.core.entry import COUNT, DEAD, EXPIRES, STATE
 from crdtcache.core.map.counter_value import CounterInputs
-from crdtcache.core.map.entry_columns import EntryColumns
 from crdtcache.core.map.internal_keys import counter_of, register_key
 from crdtcache.errors import CounterError, KeyTypeError
 from crdtcache_sim.engine.manual import FAST, World
@@ -57,7 +56,7 @@ def test_a_new_node_adds_up_many_registers_once(monkeypatch: pytest.MonkeyPatch)
     stamp = (world.wall_ms("a") - 1_000) << 16
     found = [(register_key("hits", n), (stamp + n, n, stamp + n, n, 0, stamp + n, COUNT, 1)) for n in range(1, 301)]
     random.Random(1).shuffle(found)
-    world["a"].persistence.restore(EntryColumns.of(found), world.reading("a"))
+    world["a"].persistence.restore(found, world.reading("a"))
     assert len(sums) < 30
     assert world.get("a", "hits") == 300
     world.check()
@@ -86,7 +85,7 @@ def test_a_removal_that_comes_from_a_disk_reaches_those_that_still_count(removal
         "b"
     ].operations.clear_namespace("page", world.reading("b"))
     saved = list(world["b"].table.entries.items())
-    world["c"].persistence.restore(EntryColumns.of(saved), world.reading("c"))
+    world["c"].persistence.restore(saved, world.reading("c"))
     world.link("a", "c")
     world.run(2_000)
     assert world.get("a", "page:hits") is world.get("c", "page:hits") is None

@@ -4,7 +4,6 @@ import pytest
 
 from crdtcache.core.entry import GHOST
 from crdtcache.core.map import eviction, forgetting
-from crdtcache.core.map.entry_columns import EntryColumns
 from crdtcache.core.map.forgotten_horizon import Piece
 from crdtcache.core.table import merkle_digest
 from crdtcache_sim.engine.manual import FAST, WALL_MS, World
@@ -108,7 +107,7 @@ def test_a_delete_holds_although_a_lone_replica_drops_its_tombstone_and_the_cont
     world.cut("a", "b")
     world.run(100)
     replica = world.add("a", seeded=True, max_bytes=60_000)
-    replica.persistence.restore(EntryColumns.of(disk.entries.items()), world.reading("a"))
+    replica.persistence.restore(disk.entries.items(), world.reading("a"))
     assert replica.persistence.account(disk.accounted, whole=True)
     world.delete("a", "session")
     assert forgetting.forget_early(replica.map, "session", world.held("a", "session"), world.reading("a"))

@@ -5,7 +5,6 @@ from dataclasses import replace
 import pytest
 
 from crdtcache.core.entry import VALUE
-from crdtcache.core.map.entry_columns import EntryColumns
 from crdtcache.tuning import Tuning
 from crdtcache_sim.engine.manual import FAST, World
 
@@ -114,7 +113,7 @@ def test_entries_that_no_member_accounts_for_are_handed_over():
     world = World("a")
     lost = World("x", origins={"x": 5})
     lost.put("x", "key", 1)
-    world["a"].persistence.restore(EntryColumns.of(lost["x"].table.entries.items()), world.reading("a"))
+    world["a"].persistence.restore(list(lost["x"].table.entries.items()), world.reading("a"))
     world.run(100)
     world.add("b")
     world.link("a", "b")
