@@ -84,6 +84,21 @@ def test_only_a_counter_under_an_expired_part_leaves_no_trace(writes, may_stay):
     assert (["old"] in allowed(*steps)) == may_stay
 
 
+@pytest.mark.parametrize("confirm", [None, "region"])
+@pytest.mark.parametrize(
+    ("counter", "changes", "pages"),
+    [
+        (True, [], [["new"], MISSING]),
+        (False, [], [["new"]]),
+        (True, [on_items("delete")], [MISSING]),
+        (True, [on_items("incr")], [MISSING]),
+    ],
+)
+def test_a_page_may_go_unstored_only_if_its_part_lies_beside_a_counter(counter, changes, pages, confirm):
+    add = on_items("add", 1, confirm=confirm, counter=counter)
+    assert allowed(add, call("page", "new"), *changes, peek_page) == pages
+
+
 @pytest.mark.parametrize(
     ("writes", "ttls"),
     [
