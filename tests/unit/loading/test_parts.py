@@ -3,6 +3,7 @@
 import asyncio
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext
 from itertools import islice
 
 import pytest
@@ -114,6 +115,18 @@ def test_two_results_share_a_part_that_is_too_large_and_end_with_its_key(cache, 
     else:
         cache.delete("report:all") if ending == "delete" else cache.set("report:all", "y")
     assert [size(), start()] == [1, "y"]
+
+
+@pytest.mark.parametrize("store", ["set", "add"])
+def test_an_increment_of_a_part_invalidates_the_result_before_the_replica_has_it(cache, store):
+    getattr(cache, store)("stock", 200)
+    page = cache.cached(key="page")(lambda: f"{cache.get('stock')} left")
+    assert page() == cache.get("page") == "200 left"
+    assert cache.wait_replicated(to="all").ok
+    with cache.upstream._assembly.state.lock if hasattr(cache, "upstream") else nullcontext():
+        assert cache.incr("stock", 5) == 205
+        assert cache.get("page") is None
+    assert page() == "205 left"
 
 
 def test_the_key_of_a_part_that_was_not_stored_is_free_and_causes_no_event(cache):
