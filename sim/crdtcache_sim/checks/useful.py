@@ -2,9 +2,10 @@
 
 from collections.abc import Iterator, Sized
 
-from crdtcache.core.clock import NEVER, stamp_ms
+from crdtcache.core.clock import COUNTER_BITS, NEVER, STEP, stamp_ms
 from crdtcache.core.entry import AS_OF, EXPIRES, GHOST, LIVE, STAMP, STATE, TOUCH, VALUE, Key
 from crdtcache.core.events import Change
+from crdtcache.core.order import LOAD
 from crdtcache.core.replica import Replica
 from crdtcache.testing.engine.clocks import EPOCH_MS
 from crdtcache.testing.engine.timeline import MS, SECOND
@@ -125,7 +126,7 @@ class NoOlderWrite(Check):
     """I22: a process that has forgotten a write early holds no older value of that key afterwards.
 
     Exceptions: F5 refuses no write from before the start of the process, and such a write lets later ones in. It
-    refuses no part of a counter either.
+    refuses no part of a counter either, and no load that ended more than `load_ms` after the forgotten write (A2).
     """
 
     name = "I22"
@@ -142,6 +143,8 @@ class NoOlderWrite(Check):
                 write = oracle.by_version.get(version)
                 entry = stored.table.entries.get(write.key) if write is not None else None
                 if write is None or entry is None or entry[STATE] not in (LIVE, GHOST) or entry[AS_OF] >= as_of:
+                    continue
+                if entry[AS_OF] % STEP == LOAD and entry[STAMP] - as_of > stored.tuning.load_ms() << COUNTER_BITS:
                     continue
                 writes = oracle.writes.get(write.key, ())
                 if not any(each.version[0] <= stored.horizon.born or oracle.counts(each.version) for each in writes):

@@ -7,11 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from crdtcache.core.clock import Clock
-from crdtcache.core.entry import DEAD, GHOST, STATE, VALUE, dead_entry, live_entry
+from crdtcache.core.clock import COUNTER_BITS, STEP, Clock
+from crdtcache.core.entry import AS_OF, DEAD, GHOST, STAMP, STATE, VALUE, dead_entry, live_entry
 from crdtcache.core.events import Change
 from crdtcache.core.gc.origins import prune
 from crdtcache.core.map import counter_writes
+from crdtcache.core.order import LOAD
 from crdtcache.testing.engine.timeline import MS
 from crdtcache_sim.bugs import planted
 from crdtcache_sim.checks.base import Check, Violation
@@ -107,6 +108,27 @@ def test_an_older_write_in_the_place_of_a_forgotten_one():
     stored.horizon.note([0], [stored.table.entries["k"]])
     check(world, NoOlderWrite).sample()
     forge(world, 1, "k", old)
+    expect("I22", check(world, NoOlderWrite).sample)
+
+
+def test_only_a_load_that_outlasts_a_forgotten_write_by_load_ms_may_take_its_place(world):
+    stored = world.nodes[1].replica.map
+    forgotten = stored.table.entries["k"]
+    stored.horizon.note([0], [forgotten])
+    before = forgotten[AS_OF] - forgotten[AS_OF] % STEP - STEP
+    limit = forgotten[AS_OF] + (stored.tuning.load_ms() << COUNTER_BITS)
+
+    def hold(stamp, as_of):
+        entry = list(forgotten)
+        entry[STAMP] = stamp
+        entry[AS_OF] = as_of
+        forge(world, 1, "k", tuple(entry))
+
+    hold(limit + STEP, before + LOAD)
+    check(world, NoOlderWrite).sample()
+    hold(limit, before + LOAD)
+    expect("I22", check(world, NoOlderWrite).sample)
+    hold(limit + STEP, before)  # no load
     expect("I22", check(world, NoOlderWrite).sample)
 
 
